@@ -204,6 +204,15 @@ class Limits:
     """A model is also loaded on a PNode that is this many times as fast as the others. Estimates of speeds are inexact."""
     http_requests: int = 256
     """Open requests of a gateway. Each needs some 100 KB, and PNodes compute only a few answers at once."""
+    http_visitor_requests: int = 128
+    """Open requests without an API key, which are counted apart from ``http_requests``: ``page_viewers`` dashboards and their files."""
+    http_headers_s: float = 10.0
+    """Deadline for the headers of a request, from the start of the connection or the end of the previous response."""
+    http_idle_connections: int = 512
+    """Connections without an open request; the oldest is closed for a new one. With the requests, they stay below the usual limit of 1,024
+    file descriptors."""
+    http_json_depth: int = 64
+    """Deepest nesting of a request body. JSON schemas need about 20 levels, and Python's recursion ends near 1,000."""
     http_body_bytes: int = 4 << 20
     """Largest request to a gateway: 64 prompts of 2,000 tokens as numbers take 1 MB."""
     http_answers: int = 128
