@@ -172,6 +172,8 @@ def test_from_a_session_to_files(
     (made,) = told(invoke("model", "promote", tuned, "--name", "bottles", "--json"))
     assert made["current"]
     assert made["origin"]["session"] == tuned
+    assert invoke("model", "rollback", "bottles").stdout.startswith(f"{NAME} is the current release of ")
+    assert told(invoke("model", "show", "current", "--json"))[0]["release"] == imported["release"]
     assert told(invoke("session", "delete", tuned, "--json"))[0]["state"] == "deleted"
 
     file = tmp_path / "bottles.safetensors"
@@ -205,5 +207,6 @@ def test_releases_are_rolled_back_and_deleted(imported: dict[str, Any], invoke: 
     assert refused.exit_code == 1
     assert "there is no release or session 'nothing'" in invoke("model", "promote", "nothing").stderr
     model = imported["network_name"]
-    (before,) = told(invoke("model", "rollback", model, "--json"))
-    assert before["network_name"] == model
+    refused = invoke("model", "rollback", model)
+    assert (refused.exit_code, "has no release to return to" in refused.stderr) == (1, True)
+    assert told(invoke("model", "rollback", model, "--force", "--json")) == [{"network_name": model, "current": None}]

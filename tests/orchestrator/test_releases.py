@@ -16,10 +16,11 @@ from dcnr.network.rewrite import TRAINING, rewritten
 from dcnr.network.templates import gpt, mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import FEATURES, RELEASES, Recipe
-from dcnr.session.release import CURRENT, WEIGHTS, Release, description_key, weights_key
+from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, weights_key
 from dcnr.sim import community
 from dcnr.sim.process import Start
 from dcnr.sim.releases import a_release, stored, weights
@@ -60,8 +61,14 @@ def promote(stage: Stage, session: str, step: int, name: str, for_s: float = 3.0
     return stage.ask(m.PromoteSession(session=session, step=step, release=name), for_s=for_s)[-1]
 
 
-def roll_back(stage: Stage, release: Release) -> list[str]:
-    (found,) = stage.ask(m.RollBackModel(model=release.network_name, release=release.id))
+def refused_rollback(stage: Stage, release: Release) -> str:
+    (refusal,) = stage.ask(m.RollBackModel(model=release.network_name, release=release.id))
+    assert refusal.kind == "Refused"
+    return str(refusal.reason)
+
+
+def roll_back(stage: Stage, release: Release, *, force: bool = False) -> list[str]:
+    (found,) = stage.ask(m.RollBackModel(model=release.network_name, release=release.id, force=force))
     return [Release.from_bytes(entry.description).name for entry in found.releases]
 
 
@@ -181,9 +188,59 @@ def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     assert names(stage, CURRENT) == ["first"]
     assert promote(stage, "", 0, "second").releases[0].current
     assert roll_back(stage, second) == ["first"]
-    assert roll_back(stage, release) == []
+    assert "--force" in refused_rollback(stage, release)
+    assert names(stage, CURRENT) == ["first"]
+    assert roll_back(stage, release, force=True) == []
     (refusal,) = stage.ask(m.ListReleases(name=CURRENT))
     assert refusal.kind == "UnknownName"
+
+
+def tuned_from_base(model: str = "") -> tuple[Stage, Release, Release]:
+    """A stage whose only promoted release, "tuned", was trained from "base". ``model``: another name for the model of "base"."""
+    stage = Stage(pnodes=1, recipe=RECIPE, init_from="base", limits=SOON)
+    network = analyse(replace(the_network().definition, name=model)) if model else the_network()
+    stage.world.store.objects.update(stored("base", network, stage.checkers.oracle, 1, None))
+    stage.run_to_end()
+    tuned = Release.from_bytes(promote(stage, stage.session, 6, "tuned").releases[0].description)
+    return stage, a_release("base", network, weights(stage.checkers.oracle)), tuned
+
+
+@pytest.mark.parametrize("model", ["", "imported"])
+def test_the_first_rollback_returns_to_the_release_with_which_the_session_began(model: str) -> None:
+    stage, base, tuned = tuned_from_base(model)
+    stage.ask(m.ControlSession(session=stage.session, action="delete"))
+    assert roll_back(stage, tuned) == roll_back(stage, tuned) == names(stage, CURRENT) == ["base"]
+    assert "it was not trained from a release" in refused_rollback(stage, base)
+    # Any orchestrator that reads the log has a current release after every entry.
+    entries = [data for key, data in sorted(stage.world.store.objects.items()) if key.startswith("releases/log/")]
+    state, currents = Releases(), []
+    for entry in entries:
+        state.take(entry)
+        currents.append(state.current)
+    assert all(currents[currents.index(tuned.id) :])
+    assert state.promoted == {base.network_name: [base.id]}
+
+
+def test_a_rollback_does_not_take_another_release_with_the_name_of_a_deleted_base() -> None:
+    stage, base, tuned = tuned_from_base()
+    stage.ask(m.ControlSession(session=stage.session, action="delete"))
+    stage.ask(m.DeleteRelease(release=base.id))
+    assert isinstance(create(stage, upload(stage, "base", step=1)), m.ReleaseProgress)
+    assert "not trained from a release that still exists" in refused_rollback(stage, tuned)
+    assert names(stage, CURRENT) == ["tuned"]
+
+
+def test_a_rollback_does_not_change_the_current_release_of_another_model() -> None:
+    stage, base, tuned = tuned_from_base("imported")
+    create(stage, replace(base, name="other"))
+    promote(stage, "", 0, "other")
+    assert "would replace the current release of another model" in refused_rollback(stage, tuned)
+
+
+def test_a_rollback_does_not_promote_what_the_charter_forbids(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage, _, tuned = tuned_from_base()
+    monkeypatch.setattr(StoredReleases, "_limits_loss", True)
+    assert "only checkpoints of sessions can be promoted" in refused_rollback(stage, tuned)
 
 
 def test_two_orchestrators_give_a_name_once() -> None:
@@ -270,7 +327,7 @@ def test_a_checkpoint_is_promoted_while_its_former_release_is_removed() -> None:
     stage = Stage(pnodes=2, recipe=RECIPE, limits=SOON, orchestrators=2)
     stage.run_to_end()
     first = Release.from_bytes(promote(stage, stage.session, 6, "wrong").releases[0].description)
-    roll_back(stage, first)
+    roll_back(stage, first, force=True)
     stage.ask(m.DeleteRelease(release=first.id), stage.orchestrators[1])
     stage.run_for(SOON.request_timeout_s - 1.2)
     stage.slow_store(0.1)

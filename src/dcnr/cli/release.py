@@ -124,12 +124,16 @@ def promote(
 @command
 def rollback(
     model: Annotated[str, typer.Argument(help="The name of a model.")],
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="If there is no release to return to, leave the model without a current one."),
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Return to the release that was the current one of a model before."""
+    """Return to the release that was the current one of a model before, or else to the one from which the current one was trained."""
     with open_client(network) as net:
-        found = net.roll_back(model)
+        found = net.roll_back(model, force=force)
     if json:
         print_json({"network_name": model, "current": None if found is None else release_facts(found)})
     elif found is None:

@@ -11,7 +11,7 @@ from dcnr.client.ports import Pretrained, Progress
 from dcnr.client.requests import Requests, info_of
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
-from dcnr.errors import NotFound, ProtocolError, UnknownName, UsageError
+from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import Sha256, VNodeId
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import canonical_json
@@ -148,13 +148,23 @@ class ReleaseRequests(Requests):
                     return info_of(reply.releases[0])
         raise ProtocolError(f"{type(request).__name__} ended without a release")
 
-    async def roll_back(self, model: str) -> ReleaseInfo | None:
-        """Return to the release that was the current one of ``model`` before, and give it; ``None`` = there was none, so the model is
-        without one. Raises :class:`UnknownName` if no release of the model is promoted."""
+    async def roll_back(self, model: str, *, force: bool = False) -> ReleaseInfo | None:
+        """Return to the release that was the current one of ``model`` before, or else to the one from which the current one was
+        trained, and give it.
+
+        Raises :class:`Refused` if there is none; with ``force``, the model is left without a current release instead, and the result is
+        ``None``. Raises :class:`UnknownName` if no release of the model is promoted.
+        """
         for info in await self.releases():
             if info.promoted and model in (info.release.network_name, info.release.network, info.release.name):
-                request = m.RollBackModel(model=info.release.network_name, release=info.id)
+                request = m.RollBackModel(model=info.release.network_name, release=info.id, force=force)
                 found = (await self.expect(request, m.ReleaseList)).releases
+                if not found and not force:  # An older orchestrator does not refuse.
+                    await self.promote(info.id)
+                    raise Refused(
+                        f"model {request.model!r} has no release to return to, so {info.release.name!r} stays its current one: "
+                        "promote another one (`dcnr model promote RELEASE`)"
+                    )
                 return info_of(found[0]) if found else None
         raise UnknownName(f"no release of a model {model!r} is promoted")
 

@@ -202,3 +202,5 @@ class ContributorState(Message):
     """What it does, or why it does nothing."""
     computes: bool
     """It contributes."""
+    second_updater: str = ""
+    """If this PNode is the session's only updater: what a second one needs, or why the session does not get one."""

@@ -675,6 +675,8 @@ class FollowSession(Message):
 
     session: str
     after_step: int = 0
+    evaluations: bool = False
+    """Also send all earlier ``evaluated`` events of the session. Older orchestrators ignore this."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

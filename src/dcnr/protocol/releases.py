@@ -76,12 +76,15 @@ class ReleaseProgress(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollBackModel(Message):
-    """Returns to the release that was the current one of a model before. Answered by that one, or by an empty list if there is none."""
+    """Returns to the release that was the current one of a model before, or else to the one from which the current one was trained.
+    Answered by that release. Refused if there is none."""
 
     model: str
     """Its name."""
     release: str
     """Id of the current one. If it is not that any more, nothing changes."""
+    force: bool = False
+    """Instead of a refusal, leave the model without a current release, and answer with an empty list. Older orchestrators always do."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Iterable, Mapping
+from itertools import takewhile
 from typing import Any, Protocol
 
 from dcnr.errors import CorruptObject, InvalidData, ProtocolError, Refused, Unavailable, UnknownName, UsageError
@@ -168,8 +169,8 @@ class StoredReleases:
                 return await self._create(request, description)
             case m.PromoteSession(release=name):
                 return await self._promote(self.find(name))
-            case m.RollBackModel(model=model, release=id):
-                return await self._roll_back(model, id)
+            case m.RollBackModel(model=model, release=id, force=force):
+                return await self._roll_back(model, id, force=force)
             case m.DeleteRelease(release=id):
                 return await self._delete(id)
             case _:
@@ -277,8 +278,9 @@ class StoredReleases:
             there = await self._copied(request, owner, step, name)
         return await self._promote(there)
 
-    async def _promote(self, release: Release) -> m.ReleaseProgress:
-        model, loss = release.network_name, release.origin.get(VALIDATION)
+    def _check_promotable(self, release: Release) -> None:
+        """Raises :class:`Refused` if the charter does not allow the release to become a current one."""
+        loss = release.origin.get(VALIDATION)
         if isinstance(loss, int):
             check_limit(self._effects, "validation", loss)
         elif self._limits_loss:
@@ -287,6 +289,10 @@ class StoredReleases:
                 if "session" in release.origin
                 else "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
             )
+
+    async def _promote(self, release: Release) -> m.ReleaseProgress:
+        self._check_promotable(release)
+        model = release.network_name
         while self._state.current != release.id:
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
@@ -400,11 +406,60 @@ class StoredReleases:
         manifest = await self._effects.dataset(record.dataset)
         return tokenizer_of(owner.written.definition, record.tokenizer) if manifest is None else manifest.tokenizer
 
-    async def _roll_back(self, model: str, id: str) -> m.ReleaseList:
-        while (promoted := self._state.promoted.get(model, [])) and promoted[-1] == id:
+    # --- rolling back ---------------------------------------------------------------------------------------
+
+    async def _roll_back(self, model: str, id: str, *, force: bool) -> m.ReleaseList:
+        """Withdraw release ``id`` if it is still the current one of ``model``. Raises :class:`Refused` if nothing would replace it."""
+        promoted = self._state.promoted
+        while promoted.get(model, [""])[-1] == id:
+            if promoted[model] == [id] and not await self._promote_base(model, id, force=force):
+                continue
             if await self._append("rollback", model=model, release=id):
                 self._effects.emit("release_rolled_back", None, {"release": id, "model": model})
-        return m.ReleaseList(releases=tuple(self._entry(one) for one in promoted[-1:] if one in self._all))
+        base = self._trained_from(id)
+        now = promoted.get(model) or ([base.id] if base is not None and self._entry(base.id).promoted else [])
+        return m.ReleaseList(releases=tuple(self._entry(one) for one in now[-1:] if one in self._all))
+
+    async def _promote_base(self, model: str, id: str, *, force: bool) -> bool:
+        """Before the only promoted release of a model is rolled back, promote the release from which it was trained. Returns whether
+        the rollback can be appended now; ``False`` = the log has changed, so the decision is taken again.
+
+        Ordinary ``promote`` entries are used, so that older orchestrators agree, and a release is current after each of them.
+        """
+        try:
+            base = self._replacement(id)
+        except Refused as error:
+            if force:
+                return True
+            raise Refused(
+                f"model {model!r} has no release to return to: none was promoted before this one, and {error}. Promote another one "
+                f"(`dcnr model promote RELEASE`), or leave the model without a current release (`dcnr model rollback {model} --force`)"
+            ) from error
+        appended = await self._append("promote", release=base.id, model=base.network_name)
+        if base.network_name != model:
+            return appended
+        # Put the base below the release that is withdrawn. Otherwise a second rollback would return to that release.
+        while appended and self._state.promoted.get(model) == [id, base.id]:
+            await self._append("promote", release=id, model=model)
+        return False
+
+    def _replacement(self, id: str) -> Release:
+        """The release from which release ``id`` was trained. Raises :class:`Refused` if a rollback cannot make it a current one."""
+        base = self._trained_from(id)
+        if base is None:
+            raise Refused("it was not trained from a release that still exists")
+        if self._state.promoted.get(base.network_name, [id])[-1] not in (id, base.id):
+            raise Refused(
+                f"{base.name!r}, from which it was trained, would replace the current release of another model"
+            )
+        self._check_promotable(base)
+        return base
+
+    def _trained_from(self, id: str) -> Release | None:
+        """The release with which the session of release ``id`` began. One that has got the same name later does not count."""
+        known = self._all
+        name = known[id].origin.get("base") if id in known else None
+        return next((known[older] for older in takewhile(id.__ne__, known) if known[older].name == name), None)
 
     # --- deleting -------------------------------------------------------------------------------------------
 

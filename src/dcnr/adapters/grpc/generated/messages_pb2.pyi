@@ -1292,12 +1292,14 @@ class Controlled(_message.Message):
     def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ...) -> None: ...
 
 class FollowSession(_message.Message):
-    __slots__ = ("session", "after_step")
+    __slots__ = ("session", "after_step", "evaluations")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     AFTER_STEP_FIELD_NUMBER: _ClassVar[int]
+    EVALUATIONS_FIELD_NUMBER: _ClassVar[int]
     session: str
     after_step: int
-    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ...) -> None: ...
+    evaluations: bool
+    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ..., evaluations: bool = ...) -> None: ...
 
 class FollowEvents(_message.Message):
     __slots__ = ("after", "follow")
@@ -1586,12 +1588,14 @@ class ReleaseProgress(_message.Message):
     def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ...) -> None: ...
 
 class RollBackModel(_message.Message):
-    __slots__ = ("model", "release")
+    __slots__ = ("model", "release", "force")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     model: str
     release: str
-    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ...) -> None: ...
+    force: bool
+    def __init__(self, model: _Optional[str] = ..., release: _Optional[str] = ..., force: bool = ...) -> None: ...
 
 class DeleteRelease(_message.Message):
     __slots__ = ("release",)
@@ -2318,14 +2322,16 @@ class Published(_message.Message):
     def __init__(self, session: _Optional[str] = ..., instance: _Optional[int] = ..., step: _Optional[int] = ..., version: _Optional[str] = ..., weights: _Optional[_Iterable[_Union[Weights, _Mapping]]] = ..., grad_scale: _Optional[float] = ..., not_finite: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Iterable[_Union[MetricValue, _Mapping]]] = ..., update_s: _Optional[float] = ..., loss: _Optional[float] = ..., earlier: _Optional[str] = ...) -> None: ...
 
 class ContributorState(_message.Message):
-    __slots__ = ("session", "state", "computes")
+    __slots__ = ("session", "state", "computes", "second_updater")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     COMPUTES_FIELD_NUMBER: _ClassVar[int]
+    SECOND_UPDATER_FIELD_NUMBER: _ClassVar[int]
     session: str
     state: str
     computes: bool
-    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., computes: bool = ...) -> None: ...
+    second_updater: str
+    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., computes: bool = ..., second_updater: _Optional[str] = ...) -> None: ...
 
 class Slice(_message.Message):
     __slots__ = ("sha256", "size_bytes")
