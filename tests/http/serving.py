@@ -12,7 +12,6 @@ from typing import Any
 
 import aiohttp
 import tokenizers
-import uvicorn
 
 from dcnr.adapters.chat.templates import PLAIN_STOPS
 from dcnr.adapters.http.application import application
@@ -22,6 +21,7 @@ from dcnr.adapters.text import byte_tokenizer, load_tokenizer
 from dcnr.config import Limits
 from dcnr.errors import UnknownName
 from dcnr.protocol.answering import LENGTH, STOP, Answered, Sampling, TokenLogprobs
+from dcnr.roles.web import server_of
 
 BEGIN, END = "<|begin|>", "<|end|>"
 LOCAL = Access(hosts=frozenset())
@@ -133,13 +133,12 @@ class Network:
 
 
 @asynccontextmanager
-async def served(model: Model, access: Access = LOCAL, **limits: Any) -> AsyncIterator[str]:
+async def served(model: Model, access: Access = LOCAL, watched: Any = None, **limits: Any) -> AsyncIterator[str]:
     """The address of a gateway in this process."""
-    app = application(Network(model), access, replace(Limits(), **limits))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        config = uvicorn.Config(app, http="h11", ws="none", lifespan="off", log_config=None, access_log=False)
-        server = uvicorn.Server(config)
-        serving = asyncio.create_task(server._serve([listener]))
+    changed = replace(Limits(), **limits)
+    server = server_of(application(Network(model), access, changed, watched), changed)
+    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+        serving = asyncio.create_task(server.serve([listener]))
         try:
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"
         finally:

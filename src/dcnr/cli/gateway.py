@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Annotated
+from urllib.parse import urlsplit
 
 import typer
 
@@ -15,6 +16,29 @@ from dcnr.errors import Unavailable, UsageError
 
 KEYS = "api-keys"
 """The file with API keys in the home of a gateway."""
+AllowOriginOption = Annotated[
+    str,
+    typer.Option(
+        metavar="ORIGIN,...",
+        help="Web pages that may call the API from a browser (CORS), such as https://chat.example.org; * allows all.",
+    ),
+]
+
+
+def parse_origins(text: str) -> tuple[str, ...]:
+    """The origins of ``--allow-origin`` as browsers send them. Raises :class:`UsageError`."""
+    return tuple(origin if origin == "*" else _origin(origin) for origin in parse_names(text))
+
+
+def _origin(given: str) -> str:
+    try:
+        url = urlsplit(given.lower())
+        default_port = url.port is not None and url.port == {"http": 80, "https": 443}.get(url.scheme)
+        if url.scheme and url.hostname and not (url.path.strip("/") or url.query or {"@", "*"} & {*url.netloc}):
+            return f"{url.scheme}://{url.netloc.rpartition(':')[0] if default_port else url.netloc}"
+    except ValueError:
+        pass
+    raise UsageError(f"--allow-origin {given}: expected SCHEME://HOST[:PORT], as in https://chat.example.org, or *")
 
 
 def is_local(listen: str) -> bool:
@@ -76,6 +100,7 @@ def gateway(
             help="Other names of this machine that programs may use when only it is served, such as host.docker.internal.",
         ),
     ] = "",
+    allow_origin: AllowOriginOption = "",
     serve_precision: Annotated[
         str, typer.Option(help="Of the weights: fp16, where its kernels are exact, or float32, which is slower.")
     ] = "fp16",
@@ -84,7 +109,7 @@ def gateway(
     ] = None,
 ) -> None:
     """Serve a live page of the network, and its models to programs that speak OpenAI's API."""
-    listen = parse_listen(listen)
+    listen, origins = parse_listen(listen), parse_origins(allow_origin)
     if serve_precision not in ("fp16", "float32"):
         raise UsageError(f"--serve-precision {serve_precision}: expected fp16 or float32")
     folder = home or state_folder() / "gateway"
@@ -99,6 +124,7 @@ def gateway(
         home=folder,
         keys=keys,
         hosts=parse_names(allow_host),
+        origins=origins,
         precision=serve_precision,
         ready=lambda address: say(f"{offers(address)} (Ctrl-C ends it)"),
     )

@@ -9,9 +9,13 @@ import socket
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from dcnr.roles.process import host_of, is_loopback, process_in, supervised
 from dcnr.roles.web import address_of, listening, server_of
+
+if TYPE_CHECKING:
+    from dcnr.adapters.http.entrance import Access
 
 
 def run_gateway(
@@ -21,15 +25,18 @@ def run_gateway(
     home: Path,
     keys: tuple[str, ...] = (),
     hosts: Iterable[str] = (),
+    origins: Iterable[str] = (),
     precision: str = "",
     ready: Callable[[str], None] = lambda address: None,
 ) -> None:
     """Answer HTTP requests at ``listen`` with the models of ``network`` until the process gets a signal.
 
     ``keys``: API keys, of which every request needs one; none = no request does. ``hosts``: names of this machine that clients may use if
-    only it is served. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready`` is called with the address, unless this is a child of `dcnr up`. Raises :class:`AddressInUse` and
+    only it is served. ``origins``: web pages that may call the API. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready`` is called with the address, unless this is a child of `dcnr up`. Raises :class:`AddressInUse` and
     :class:`Unavailable`.
     """
+    from dcnr.adapters.http.entrance import Access
+
     with process_in(home, quiet=True), listening(listen) as listener:
         host = host_of(listen)
         address = address_of(listen, listener)
@@ -43,20 +50,20 @@ def run_gateway(
                 ready(address)
 
         allowed = frozenset(name.lower() for name in hosts) if is_loopback(host) else None
-        asyncio.run(_serve(network, listener, keys, allowed, precision, tell))
+        asyncio.run(
+            _serve(network, listener, Access(keys=keys, hosts=allowed, origins=frozenset(origins)), precision, tell)
+        )
 
 
 async def _serve(
     network: str,
     listener: socket.socket,
-    keys: tuple[str, ...],
-    hosts: frozenset[str] | None,
+    access: Access,
     precision: str,
     ready: Callable[[], None],
 ) -> None:
     from dcnr.adapters.chat.templates import ChatTemplates
     from dcnr.adapters.http.application import application
-    from dcnr.adapters.http.entrance import Access
     from dcnr.client.watching.watch import Watch
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
@@ -67,7 +74,7 @@ async def _serve(
         TextModels(client, templates, precision) as models,
         Watch(client) as watch,
     ):
-        server = server_of(application(models, Access(keys=keys, hosts=hosts), watched=watch))
+        server = server_of(application(models, access, watched=watch))
 
         def end(number: int) -> None:
             watch.end()  # Pages would stay connected for ever.

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
 
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, Unavailable
 from dcnr.membership.reachability import join_address
 from dcnr.roles.process import host_of
@@ -41,9 +41,11 @@ def address_of(listen: str, listener: socket.socket) -> str:
     return join_address(host_of(listen), listener.getsockname()[1])
 
 
-def server_of(app: Starlette) -> uvicorn.Server:
-    """It leaves signals to the caller."""
+def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
+    """The web server for an application. It leaves signals to the caller."""
     import uvicorn
+
+    from dcnr.adapters.http.connections import bounded_protocol
 
     class Server(uvicorn.Server):
         @contextlib.contextmanager
@@ -54,13 +56,13 @@ def server_of(app: Starlette) -> uvicorn.Server:
     return Server(
         uvicorn.Config(
             app,
-            http="h11",
+            http=bounded_protocol(limits),
             ws="none",
             lifespan="off",
             log_config=None,
             access_log=False,
             proxy_headers=False,
             server_header=False,
-            timeout_graceful_shutdown=int(LIMITS.http_leave_s),
+            timeout_graceful_shutdown=int(limits.http_leave_s),
         )
     )

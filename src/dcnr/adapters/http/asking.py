@@ -274,7 +274,8 @@ class _Reply:
 
 
 def _event(value: Mapping[str, Any]) -> bytes:
-    return f"data: {json.dumps(value, ensure_ascii=False, separators=(',', ':'))}\n\n".encode()
+    """ASCII only: clients split lines at U+2028 and other characters that JSON allows in strings."""
+    return f"data: {json.dumps(value, separators=(',', ':'))}\n\n".encode()
 
 
 class EventStream(Response):
@@ -285,7 +286,9 @@ class EventStream(Response):
         self.background = None
         self._events = events
         # Proxies such as nginx would collect the events.
-        self.init_headers({"Content-Type": "text/event-stream", "Cache-Control": "no-cache", "X-Accel-Buffering": "no"})
+        self.init_headers(
+            {"Content-Type": "text/event-stream; charset=utf-8", "Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         begun = False

@@ -17,9 +17,7 @@ async def read_conversation(fields: Fields, model: Model) -> Prompt:
     if not isinstance(given, list) or not given:
         raise fields.wrong("messages", "a list with at least one message")
     messages = [_read_message(Fields(one, f"messages[{number}].")) for number, one in enumerate(given)]
-    variables = fields.get("chat_template_kwargs") or {}
-    if not isinstance(variables, dict):
-        raise fields.wrong("chat_template_kwargs", "an object with what the model's chat template reads")
+    variables = fields.mapping("chat_template_kwargs", "an object with what the model's chat template reads")
     generation = {"add_generation_prompt": fields.flag("add_generation_prompt", True)}
     return await model.conversation(messages, generation | variables)
 

@@ -7,10 +7,12 @@ import contextlib
 import hashlib
 import hmac
 import ipaddress
+from collections import Counter
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
+from starlette.middleware.cors import CORSMiddleware
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -29,6 +31,12 @@ class Access:
     hosts: frozenset[str] | None = None
     """Names of this machine that requests may use beside those of the loopback interface; ``None`` = all. Otherwise, a web page could let
     its visitor's browser ask: under a name of its own that leads here, or as an ``Origin``."""
+    origins: frozenset[str] = frozenset()
+    """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
+
+    def allows_origin(self, origin: str) -> bool:
+        """Whether browsers let pages of this origin read responses (CORS)."""
+        return not self.origins.isdisjoint((origin, "*")) or (self.hosts is not None and self._is_here(origin))
 
     def refusal(self, headers: Headers, *, public: bool = False) -> Response | None:
         """Why a request with these headers is refused. ``public``: it needs no key, but must not have a wrong one."""
@@ -39,13 +47,12 @@ class Access:
                 body(message, "authentication_error", None, "invalid_api_key"), 401, {"WWW-Authenticate": "Bearer"}
             )
         host, origin = headers.get("host", ""), headers.get("origin")
-        if self.hosts is not None:
-            for name, value in (("Host", f"//{host}"), *([("Origin", origin)] if origin is not None else [])):
-                if not self._is_here(value):
-                    found = value.removeprefix("//")
-                    message = f"{name} {found!r} is not allowed. If it is this machine, start the gateway with --allow-host NAME"
-                    return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
-        return None
+        if self.hosts is None:
+            return None
+        if not self._is_here(f"//{host}"):
+            message = f"Host {host!r} is not allowed. If it is this machine, start the gateway with --allow-host NAME"
+            return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
+        return None if origin is None or self.allows_origin(origin) else _origin_refusal(origin)
 
     def _has_key(self, authorization: str) -> bool:
         scheme, _, given = authorization.partition(" ")
@@ -63,6 +70,36 @@ class Access:
             return False
 
 
+def _origin_refusal(origin: str) -> Response:
+    message = (
+        f"Origin {origin!r} is not allowed. If its pages may call the API, start the gateway with --allow-origin ORIGIN"
+    )
+    return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
+
+
+class CrossOrigin(CORSMiddleware):
+    """CORS for the origins that :class:`Access` allows. Preflight requests have no API key, so this comes before :class:`Entrance`."""
+
+    def __init__(self, app: ASGIApp, *, access: Access) -> None:
+        super().__init__(
+            app,
+            allow_methods=("GET", "POST"),
+            allow_headers=("*",),
+            allow_private_network=True,
+            expose_headers=("Retry-After",),
+        )
+        self._access = access
+
+    def is_allowed_origin(self, origin: str) -> bool:
+        return self._access.allows_origin(origin)
+
+    def preflight_response(self, request_headers: Headers) -> Response:
+        origin = request_headers["origin"]
+        return (
+            super().preflight_response(request_headers) if self.is_allowed_origin(origin) else _origin_refusal(origin)
+        )
+
+
 class Entrance:
     """Reads the body of a request, and gives it to the application."""
 
@@ -75,20 +112,22 @@ class Entrance:
         self._access = access
         self._limits = limits
         self._metrics = metrics
-        self._open = 0
+        self._open: Counter[bool] = Counter()
+        """Open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:
             await self._app(scope, receive, send)
             return
         response = _Sending(send, self._limits.client_patience_s)
-        self._open += 1
-        self._metrics.open.set(self._open)
+        headers = Headers(scope=scope)
+        refused = self._access.refusal(headers, public=scope["path"] in self._public)
+        keyed = refused is None and (not self._access.keys or "authorization" in headers)
+        self._open[keyed] += 1
+        self._metrics.open.inc()
         try:
-            headers = Headers(scope=scope)
-            refused = self._access.refusal(headers, public=scope["path"] in self._public) or self._too_much(headers)
+            refused = refused or self._too_much(headers, keyed)
             if refused is None:
-                keyed = not self._access.keys or "authorization" in headers
                 scope["state"] = {"keyed": keyed}
                 # Otherwise visitors could fill all places with bodies that never arrive.
                 given = await self._read(receive) if keyed else b""
@@ -100,15 +139,16 @@ class Entrance:
                 refused = given
             await refused(scope, receive, response)
         finally:
-            self._open -= 1
-            self._metrics.open.set(self._open)
+            self._open[keyed] -= 1
+            self._metrics.open.dec()
             self._metrics.requests.labels(
                 path=self._metrics.known(scope["path"]), status=response.status or "gone"
             ).inc()
 
-    def _too_much(self, headers: Headers) -> Response | None:
-        if self._open > self._limits.http_requests:
-            return refusal(NoCapacity(f"{self._limits.http_requests} requests are open already: try again later"))
+    def _too_much(self, headers: Headers, keyed: bool) -> Response | None:
+        most = self._limits.http_requests if keyed else self._limits.http_visitor_requests
+        if self._open[keyed] > most:
+            return refusal(NoCapacity(f"{most} requests are open already: try again later"))
         length = headers.get("content-length", "0")
         return self._too_large() if length.isdecimal() and int(length) > self._limits.http_body_bytes else None
 

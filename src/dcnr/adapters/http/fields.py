@@ -6,6 +6,7 @@ import json
 import re
 from typing import Any
 
+from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 
 
@@ -22,10 +23,16 @@ class Fields:
     @staticmethod
     def of(body: bytes) -> Fields:
         """The fields of a request's body."""
+        too_deep = UsageError(f"the body is nested more than {LIMITS.http_json_depth} levels deep")
         try:
-            return Fields(json.loads(body))
-        except (ValueError, RecursionError) as error:
+            value = json.loads(body)
+        except ValueError as error:
             raise UsageError(f"the body is not JSON: {error}") from error
+        except RecursionError as error:
+            raise too_deep from error
+        if _deeper(value, LIMITS.http_json_depth):
+            raise too_deep
+        return Fields(value)
 
     def get(self, name: str) -> Any:
         """``None`` if it is missing."""
@@ -35,9 +42,20 @@ class Fields:
         value = self._values.get(name, default)
         if not isinstance(value, str):
             raise self.wrong(name, "a text")
-        if _HALF.search(value):
-            raise self.wrong(name, "a text without halves of characters")
+        return self._encodable(name, value)
+
+    def mapping(self, name: str, expected: str) -> dict[str, Any]:
+        """An object with any content, empty if it is missing."""
+        value = self._values.get(name) or {}
+        if not isinstance(value, dict):
+            raise self.wrong(name, expected)
+        self._encodable(name, json.dumps(value, ensure_ascii=False))
         return value
+
+    def _encodable(self, name: str, text: str) -> str:
+        if _HALF.search(text):
+            raise self.wrong(name, "text without lone surrogates (halves of characters)")
+        return text
 
     def flag(self, name: str, default: bool = False) -> bool:
         value = self._values.get(name, default)
@@ -75,6 +93,15 @@ class Fields:
 _HALF = re.compile("[\ud800-\udfff]")
 """JSON can have one half of a character that UTF-16 writes in two. No tokenizer reads that."""
 _SHOWN_CHARACTERS = 60
+
+
+def _deeper(value: Any, most: int) -> bool:
+    """Whether parsed JSON has more than ``most`` levels of arrays and objects."""
+    level = [[value]]
+    for _ in range(most + 1):
+        members = (member for one in level for member in (one.values() if isinstance(one, dict) else one))
+        level = [member for member in members if type(member) in (dict, list)]
+    return bool(level)
 
 
 def _shown(value: Any) -> str:

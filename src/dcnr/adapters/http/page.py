@@ -13,6 +13,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
 
 from dcnr.adapters.http.ports import Live, Watched
 from dcnr.config import Limits
@@ -41,21 +42,28 @@ def routes(live: Live, first: str, limits: Limits) -> list[Route]:
 
     async def patches(keyed: bool) -> AsyncIterator[str]:
         """A viewer that reads slowly gets fewer of them, so nothing piles up."""
-        viewers[keyed] += 1
-        try:
-            known: Mapping[str, Any] = {}
-            async with aclosing(live.states(keyed=keyed)) as states:
-                async for new in states:
-                    yield f"data: {json.dumps(patch(known, new), separators=(',', ':'))}\n\n"
-                    known = new
-        finally:
-            viewers[keyed] -= 1
+        known: Mapping[str, Any] = {}
+        async with aclosing(live.states(keyed=keyed)) as states:
+            async for new in states:
+                yield f"data: {json.dumps(patch(known, new), separators=(',', ':'))}\n\n"
+                known = new
+
+    class ViewerStream(StreamingResponse):
+        """Checks and takes a viewer's slot in one step, so the limit also holds for requests that arrive together."""
+
+        async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+            keyed = scope["state"]["keyed"]
+            if viewers[keyed] >= limits.page_viewers:
+                raise NoCapacity(f"{limits.page_viewers} pages are open already: try again later")
+            viewers[keyed] += 1
+            try:
+                await super().__call__(scope, receive, send)
+            finally:
+                viewers[keyed] -= 1
 
     async def events(request: Request) -> Response:
-        if viewers[request.state.keyed] >= limits.page_viewers:
-            raise NoCapacity(f"{limits.page_viewers} pages are open already: try again later")
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-        return StreamingResponse(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
+        return ViewerStream(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
 
     files = (path for path in STATIC.rglob("*") if path.suffix in _TYPES and path.suffix != ".html")
     return [

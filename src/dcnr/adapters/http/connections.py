@@ -1,0 +1,63 @@
+"""Deadlines for HTTP connections. uvicorn only has one for silence after a response, which any byte cancels."""
+
+from __future__ import annotations
+
+import asyncio
+
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from dcnr.config import Limits
+
+
+def bounded_protocol(limits: Limits) -> type[H11Protocol]:
+    """The HTTP protocol for one server. It closes connections whose next request does not arrive in time, and the oldest idle one if
+    there are too many."""
+    idle: dict[BoundedProtocol, None] = {}
+
+    class BoundedProtocol(H11Protocol):
+        _timer: asyncio.TimerHandle | None = None
+
+        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+            super().connection_made(transport)
+            self._await_request()
+
+        def on_response_complete(self) -> None:
+            super().on_response_complete()
+            self._await_request()
+
+        def data_received(self, data: bytes) -> None:
+            super().data_received(data)
+            if self._busy:
+                idle.pop(self, None)
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            super().connection_lost(exc)
+            idle.pop(self, None)
+            if self._timer is not None:
+                self._timer.cancel()
+
+        @property
+        def _busy(self) -> bool:
+            return self.cycle is not None and not self.cycle.response_complete and not self.transport.is_closing()
+
+        def _await_request(self) -> None:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self.loop.call_later(limits.http_headers_s, self._expire)
+            idle.pop(self, None)
+            if not self._busy:
+                idle[self] = None
+            if len(idle) > limits.http_idle_connections:
+                oldest = next(iter(idle))
+                del idle[oldest]
+                oldest.transport.close()
+
+        def _expire(self) -> None:
+            if self._busy:
+                self._timer = self.loop.call_later(limits.http_headers_s, self._expire)
+                return
+            # Closing waits until the client has read the rest of a response, which it may never do.
+            self._timer = self.loop.call_later(limits.client_patience_s, self.transport.abort)
+            self.transport.close()
+
+    return BoundedProtocol
