@@ -78,6 +78,16 @@ CONFIGURATIONS = {
         "rope_parameters.partial_rotary_factor: found 0.5, expected 1",
     ),
     "quantized": ({"quantization_config": {"bits": 4}}, 'quantization_config: found {"bits": 4}, .* not quantized'),
+    "bidirectional": ({"is_causal": False}, "is_causal: found false, expected true"),
+    "bidirectional mask": ({"is_causal": None}, "is_causal: found null, expected true"),
+    "encoder": ({"is_encoder_decoder": True}, "is_encoder_decoder: found true, expected false"),
+    "part of the head rotated, old form": ({"partial_rotary_factor": 0.5}, "partial_rotary_factor: found 0.5"),
+    "layers that differ": ({"per_layer_config": {"0": {"rms_norm_eps": 0.1}}}, "per_layer_config: found"),
+    "shared cache": ({"kv_sharing_modes": ["own", "reuse"]}, "kv_sharing_modes: found"),
+    "window of the cache": ({"sliding_window": 4}, "sliding_window: found 4, expected null or at least the context"),
+    "chunks of the cache": ({"attention_chunk_size": 4}, "attention_chunk_size: found 4, expected null or at least"),
+    "other weights": ({"transformers_weights": "ema.safetensors"}, "transformers_weights: found .* expected model"),
+    "other configuration": ({"configuration_files": ["config.4.0.0.json"]}, "configuration_files: found"),
     "field missing": ({"hidden_size": "left out"}, "found no field hidden_size"),
     "number as text": ({"hidden_size": "24"}, 'hidden_size: found "24", expected an integer from 1 to'),
     "too many layers": (
@@ -257,10 +267,17 @@ def test_values_in_another_letter_case(folder):
     assert read_definition(folder) == wanted
 
 
-def test_fields_without_influence_are_named(folder):
-    change(folder, my_note="kept", nothing=None)
+def test_unknown_fields_are_named(folder):
+    change(folder, my_note="kept", nothing=None, use_norm=False, drop_layers=2, is_causal=True, sliding_window=16)
     found = read_pretrained(folder)
-    assert (found.ignored, found.remarks) == (("my_note",), ())
+    assert (found.ignored, found.remarks) == (("my_note", "use_norm", "drop_layers"), ())
+
+
+def test_old_configurations_have_the_defaults_for_sampling(folder):
+    change(folder, temperature=0.5)
+    assert read_pretrained(folder).generation == {"temperature": 0.5}
+    (folder / "generation_config.json").write_text('{"top_k": 5}')
+    assert read_pretrained(folder).generation == {"top_k": 5}
 
 
 def test_dropout_changes_training_elsewhere(folder):

@@ -70,6 +70,7 @@ CASES = {
     ),
     "mistral": ("mistral", {**SIZES, "sliding_window": 5, "head_dim": 8}),
     "mistral, no window": ("mistral", {**SIZES, "sliding_window": None}),
+    "ministral": ("ministral", {**SIZES, "sliding_window": 5, "head_dim": 8, "layer_types": ALTERNATING}),
     "qwen2": ("qwen2", {**SIZES, "use_sliding_window": True, "sliding_window": 5, "max_window_layers": 1}),
     "qwen2, yarn": ("qwen2", {**SIZES, "rope_parameters": {"rope_type": "yarn", "rope_theta": 1e4, **YARN}}),
     "qwen3": ("qwen3", {**SIZES, "head_dim": 8, "tie_word_embeddings": True}),
@@ -159,6 +160,38 @@ def test_there_and_back(case, make, transformers, tmp_path):
     np.testing.assert_allclose(expected(again, tokens), wanted, atol=1e-5)
     assert again.generation_config.eos_token_id == 2
     assert read_pretrained(tmp_path / "ours", name="same", context=CONTEXT).definition == read.definition
+
+
+EDITED = {
+    "layer_types make a Mistral a Ministral": ("mistral", {"layer_types": ALTERNATING}),
+    "original length outside of yarn": ("qwen2, yarn", {"original_max_position_embeddings": 1000}),
+    "original length outside of llama3": ("llama 3", {"original_max_position_embeddings": 4}),
+    "the usual name of a field overrides that of GPT-2": ("gpt2", {"num_attention_heads": 2}),
+    "rope_scaling updates rope_parameters of Gemma 3": (
+        "gemma 3",
+        {
+            "rope_scaling": {"rope_type": "linear", "factor": 2.0},
+            "rope_parameters": {
+                "full_attention": {"rope_type": "default", "rope_theta": 50.0},
+                "sliding_attention": {"rope_type": "default", "rope_theta": 20.0},
+            },
+        },
+    ),
+}
+
+
+@pytest.mark.parametrize("edit", EDITED)
+def test_fields_that_save_pretrained_does_not_write_are_followed(edit, make, transformers):
+    case, fields = EDITED[edit]
+    model, folder = make(*CASES[case])
+    path = folder / "config.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
+    tokens = drawn()
+    wanted = expected(transformers.AutoModelForCausalLM.from_pretrained(folder).eval(), tokens)
+    assert np.abs(wanted - expected(model, tokens)).max() > 1e-3
+    read = read_pretrained(folder, context=CONTEXT)
+    np.testing.assert_allclose(logits(read.definition, dict(read.weights()), tokens), wanted, atol=1e-4)
+    assert read.ignored == ()
 
 
 def old_form(config):

@@ -159,7 +159,10 @@ def _remark(pretrained: Folder) -> None:
     for remark in pretrained.remarks:
         warn(remark)
     if pretrained.ignored:
-        warn(f"not used, because they do not change the result: {', '.join(pretrained.ignored)}")
+        warn(
+            f"config.json has unknown fields, which are ignored: {', '.join(pretrained.ignored)}. If the model depends on "
+            "them, its results here are wrong"
+        )
 
 
 def _ask(question: str, yes: bool) -> None:

@@ -195,7 +195,7 @@ class Pretrained(Protocol):
 
     @property
     def ignored(self) -> tuple[str, ...]:
-        """Unknown settings that do not change the result."""
+        """Settings that DCNR does not know, and therefore ignores."""
         ...
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:

@@ -7,6 +7,7 @@
 ``decoder``        what the families have in common, and the graph that follows from it
 ``recognition``    finds out whether a graph is such a decoder, whatever its nodes are called
 ``fields``         values of ``config.json``, checked
+``common_fields``  fields of ``config.json`` that belong to no family: refused, harmless or unknown
 ``weight_files``   safetensors files, read and written by parts
 ``small_files``    the files beside them
 ``hub``            downloads models from the Hugging Face Hub

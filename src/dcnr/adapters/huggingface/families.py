@@ -77,7 +77,10 @@ class Family:
     qk_norm: bool = False
     end_norms: bool = False
     windows: str = ""
-    """Which blocks have a window: '' = none, ``all``, ``late`` = from a certain one on, ``pattern`` = five of six."""
+    """Which blocks have a window: '' = none, ``all``, ``late`` = from a certain one on, ``pattern`` = five of six.
+
+    In a family with the field ``layer_types``, that field overrides this rule.
+    """
     scaled_embedding: bool = False
     """Whether embeddings are multiplied by the root of their size."""
     gain_from_one: bool = False
@@ -164,9 +167,9 @@ class Family:
         if not self.windows or (self.windows == "late" and not fields.flag("use_sliding_window")):
             return (None,) * count
         window = fields.optional_size("sliding_window")
-        if self.windows == "all" or window is None:
-            return (window,) * count
         kinds = fields.value("layer_types")
+        if window is None or (kinds is None and self.windows == "all"):
+            return (window,) * count
         if kinds is None and self.windows == "late":
             first = fields.value("max_window_layers")
             if isinstance(first, bool) or not isinstance(first, int):
@@ -186,21 +189,24 @@ class Family:
         name = "rope_scaling" if fields.value("rope_scaling") else "rope_parameters"
         given = fields.value(name)
         theta = positive("rope_theta", fields.value("rope_theta"))
-        kinds = set(given) & {_SLIDING, _FULL} if isinstance(given, Mapping) else set()
         if "rope_local_base_freq" not in self.defaults:
-            if kinds:
+            if isinstance(given, Mapping) and given.keys() & {_SLIDING, _FULL}:
                 raise refusal(name, given, "the same for all layers")
-            rope = read_rope(name, given, theta, positions)
+            rope = read_rope(name, given, theta, positions, fields.value("original_max_position_embeddings"))
             return rope, rope
         local = positive("rope_local_base_freq", fields.value("rope_local_base_freq"))
-        if name == "rope_scaling":
-            return read_rope(name, given, theta, positions), (Rope(theta=local), 1.0)
-        if given and not kinds:
-            raise refusal(name, given, f"{_FULL} and {_SLIDING}")
-        full, sliding = ((given or {}).get(kind) for kind in (_FULL, _SLIDING))
+        by_kind = fields.value("rope_parameters") or {}
+        if not isinstance(by_kind, Mapping) or (by_kind and by_kind.keys().isdisjoint({_SLIDING, _FULL})):
+            raise fields.refuse("rope_parameters", f"{_FULL} and {_SLIDING}")
+        full = by_kind.get(_FULL)
+        if name == "rope_parameters":
+            name = f"{name}.{_FULL}"
+        else:
+            # Here the old field only updates the new one, and only for blocks without a window.
+            full = {**full, **given} if isinstance(full, Mapping) and isinstance(given, Mapping) else given
         return (
-            read_rope(f"{name}.{_FULL}", full, theta, positions),
-            read_rope(f"{name}.{_SLIDING}", sliding, local, positions),
+            read_rope(name, full, theta, positions),
+            read_rope(f"rope_parameters.{_SLIDING}", by_kind.get(_SLIDING), local, positions),
         )
 
     # --- to config.json ---
@@ -359,7 +365,12 @@ def tensors(family: Family, decoder: Decoder) -> Iterator[Tensor]:
 
 # --- the table ---------------------------------------------------------------------------------------------
 
-_ROTARY: Mapping[str, Any] = {"rope_theta": THETA, "rope_scaling": None, "rope_parameters": None}
+_ROTARY: Mapping[str, Any] = {
+    "rope_theta": THETA,
+    "rope_scaling": None,
+    "rope_parameters": None,
+    "original_max_position_embeddings": None,
+}
 _COMMON: Mapping[str, Any] = {
     **_ROTARY,
     "num_key_value_heads": None,
@@ -367,6 +378,12 @@ _COMMON: Mapping[str, Any] = {
     "hidden_act": "silu",
     "rms_norm_eps": 1e-6,
     "tie_word_embeddings": False,
+}
+_MISTRAL: Mapping[str, Any] = {
+    **_COMMON,
+    "num_key_value_heads": 8,
+    "max_position_embeddings": 131_072,
+    "sliding_window": 4096,
 }
 _LATE: Mapping[str, Any] = {
     "max_position_embeddings": 32_768,
@@ -390,7 +407,7 @@ _ROWS = (
         defaults={
             "intermediate_size": None,
             "max_position_embeddings": 1024,
-            "hidden_act": "gelu_new",
+            "activation_function": "gelu_new",
             "layer_norm_epsilon": 1e-5,
             "tie_word_embeddings": True,
             "scale_attn_weights": True,
@@ -403,13 +420,13 @@ _ROWS = (
             "num_attention_heads": "n_head",
             "intermediate_size": "n_inner",
             "max_position_embeddings": "n_positions",
-            "hidden_act": "activation_function",
         },
         refused=("add_cross_attention",),
         norm="layernorm",
         eps="layer_norm_epsilon",
         gated=False,
         biases=(True, True, True),
+        activation="activation_function",
         learned_positions=True,
         prefix="transformer",
         tensors={
@@ -432,10 +449,11 @@ _ROWS = (
         defaults={**_COMMON, "max_position_embeddings": 2048, "attention_bias": False, "mlp_bias": False},
         biases=("attention_bias", "attention_bias", "mlp_bias"),
     ),
+    Family(model_type="mistral", architecture="MistralForCausalLM", defaults=_MISTRAL, windows="all"),
     Family(
-        model_type="mistral",
-        architecture="MistralForCausalLM",
-        defaults={**_COMMON, "num_key_value_heads": 8, "max_position_embeddings": 131_072, "sliding_window": 4096},
+        model_type="ministral",
+        architecture="MinistralForCausalLM",
+        defaults={**_MISTRAL, "layer_types": None},
         windows="all",
     ),
     Family(
@@ -530,6 +548,8 @@ def family_of(values: Mapping[str, Any]) -> Family:
     """Raises :class:`~dcnr.errors.InvalidNetwork` if it is not supported."""
     found = values.get("model_type")
     name = found.strip().lower() if isinstance(found, str) else ""
+    if name == "mistral" and "layer_types" in values:  # As in `AutoConfig`.
+        name = "ministral"
     if name not in FAMILIES:
         raise refusal("model_type", found, one_of(FAMILIES))
     return FAMILIES[name]

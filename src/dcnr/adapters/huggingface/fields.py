@@ -17,6 +17,8 @@ from dcnr.network.node_type import DIMENSION_MOST
 CONFIG = "config.json"
 REQUIRED = ("vocab_size", "hidden_size", "num_hidden_layers", "num_attention_heads", "intermediate_size")
 THETA = 10_000.0
+_ALIASES = ("hidden_size", "num_hidden_layers", "num_attention_heads", "max_position_embeddings")
+"""The ``attribute_map`` of ``transformers``: in a file that has both, these names override a family's own ones."""
 _SHOWN_CHARACTERS = 80
 _NUMBER_MOST = 1e300
 """JSON has larger integers, which no floating-point number can hold."""
@@ -42,8 +44,11 @@ class Fields:
         self._values = values
         self._defaults = defaults
         self._names = names
-        self.used: set[str] = set()
-        """Names in the file."""
+
+    @property
+    def known(self) -> set[str]:
+        """The names in a file that have a meaning in this family."""
+        return {name for field in (*REQUIRED, *self._defaults) for name in (field, self.name(field))}
 
     def name(self, field: str) -> str:
         return self._names.get(field, field)
@@ -52,9 +57,8 @@ class Fields:
         known = field in self._defaults
         if not known and field not in REQUIRED:
             return None
-        for name in (self.name(field), field):
+        for name in (field, self.name(field)) if field in _ALIASES else (self.name(field), field):
             if name in self._values:
-                self.used.add(name)
                 return self._values[name]
         if known:
             return self._defaults[field]
@@ -115,10 +119,11 @@ _FIXED: Mapping[str, Mapping[str, Any]] = {
 """What can be set in ``transformers``, and has these values in all published models of the families."""
 
 
-def read_rope(name: str, given: Any, theta: float, positions: int) -> tuple[Rope, float]:
+def read_rope(name: str, given: Any, theta: float, positions: int, original_len: Any = None) -> tuple[Rope, float]:
     """Rotary positions, and the factor by which they multiply the scores of the attention.
 
     ``given`` is the value of the field ``name``, which may be ``None``, and ``theta`` holds unless it names another one.
+    ``original_len`` is a top-level ``original_max_position_embeddings``, which overrides the one in ``given``.
     """
     if given is not None and not isinstance(given, Mapping):
         raise refusal(name, given, "a mapping")
@@ -139,7 +144,9 @@ def read_rope(name: str, given: Any, theta: float, positions: int) -> tuple[Rope
     original = 0
     if kind != "linear":
         field = "original_max_position_embeddings"
-        original = int(positive(f"{name}.{field}", values.get(field, positions)))
+        if original_len is None:
+            field, original_len = f"{name}.{field}", values.get(field, positions)
+        original = int(positive(field, original_len, least=1))
     factor = positive(f"{name}.factor", values.get("factor", positions / original if kind == "yarn" else None), least=1)
     sharper = 1.0
     if kind == "yarn":

@@ -10,9 +10,10 @@ from typing import Any
 
 import numpy as np
 
+from dcnr.adapters.huggingface.common_fields import DROPOUT, check_common, unknown_fields
 from dcnr.adapters.huggingface.decoder import Decoder, build, shown_size
 from dcnr.adapters.huggingface.families import HEAD, Family, Tensor, family_of, tensors
-from dcnr.adapters.huggingface.fields import CONFIG, Fields, refusal
+from dcnr.adapters.huggingface.fields import CONFIG, Fields
 from dcnr.adapters.huggingface.small_files import (
     file_in,
     read_generation,
@@ -33,32 +34,6 @@ from dcnr.session.state_format import opening
 
 CONTEXT = 1024
 """Longest sequence unless another one is wanted. Many models take far longer ones, for which most machines lack memory in training."""
-_HARMLESS = frozenset(
-    [
-        "_name_or_path",
-        "architectures",
-        "bos_token_id",
-        "dtype",
-        "eos_token_id",
-        "id2label",
-        "initializer_range",
-        "label2id",
-        "model_type",
-        "pad_token_id",
-        "task_specific_params",
-        "torch_dtype",
-        "transformers_version",
-        "use_cache",
-        "summary_activation",
-        "summary_first_dropout",
-        "summary_proj_to_labels",
-        "summary_type",
-        "summary_use_proj",
-    ]
-)
-"""Fields of ``config.json`` that are known to change nothing that is computed here."""
-_DROPOUT = "drop"
-"""A part of the names of all fields with a rate of dropout."""
 _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
 """Ends of the names of tensors in old files that are no weights."""
 
@@ -80,7 +55,7 @@ class Folder:
     licence: str
     origin: Mapping[str, str | int]
     ignored: tuple[str, ...]
-    """Fields of ``config.json`` that are not used, because they do not change the result."""
+    """Fields of ``config.json`` that DCNR does not know, and therefore ignores."""
     remarks: tuple[str, ...]
     """What else a person should know, as sentences."""
     _tensors: tuple[Tensor, ...] = field(repr=False)
@@ -123,7 +98,7 @@ def read_pretrained(
     found = tuple(tensors(read.family, read.decoder))
     _check(folder, network, found, stored)
     tokenizer, remarks = read_tokenizer(folder, read.decoder.vocab)
-    dropout = [name for name in read.ignored if _DROPOUT in name]
+    dropout = [name for name, rate in read.values.items() if name in DROPOUT and rate]
     if dropout:
         remarks.append(f"neither texts nor training use dropout, so these fields have no effect: {', '.join(dropout)}")
     return Folder(
@@ -135,7 +110,7 @@ def read_pretrained(
         generation=read_generation(folder, read.values),
         licence=read_licence(folder),
         origin=origin or {"folder": folder.resolve().name},  # The community sees it, so it has no path.
-        ignored=tuple(name for name in read.ignored if name not in dropout),
+        ignored=read.ignored,
         remarks=tuple(remarks),
         _tensors=found,
         _stored=stored,
@@ -167,8 +142,6 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
         raise InvalidData(f"{folder}: found {found}, expected a folder in the format of transformers, with {CONFIG}")
     values = read_json(path)
     family = family_of(values)
-    if values.get("quantization_config"):
-        raise refusal("quantization_config", values["quantization_config"], "weights that are not quantized")
     fields: Fields = family.fields(values)
     decoder = family.read(fields)
     if context is not None and not 1 <= context <= decoder.positions:
@@ -177,12 +150,13 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
             argument="context",
         )
     context = context or min(decoder.positions, context_most)
+    check_common(values, fields.known, context)
     return _Read(
         values=values,
         family=family,
         decoder=decoder.within(context),
         context=context,
-        ignored=tuple(name for name, value in values.items() if value and name not in fields.used | _HARMLESS),
+        ignored=unknown_fields(values, fields.known),
     )
 
 

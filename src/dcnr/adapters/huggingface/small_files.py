@@ -18,6 +18,8 @@ TEMPLATE = "chat_template.jinja"
 README = "README.md"
 _LICENCE = re.compile(r"^(license|license_name):[ \t]*[\"']?([^\"'\n#]+)", re.MULTILINE)
 _SPECIAL = ("bos_token_id", "eos_token_id", "pad_token_id")
+GENERATION_FIELDS = (*_SPECIAL, "do_sample", "temperature", "top_k", "top_p", "min_p", "repetition_penalty")
+"""Defaults for generated text that are read from ``config.json`` if there is no ``generation_config.json``, as in ``transformers``."""
 _NAMED_MOST = 4
 _NOT_OF_TEXT = ("_from_model_config", "output_attentions", "output_hidden_states", "transformers_version", "use_cache")
 
@@ -66,7 +68,9 @@ def read_optional(path: Path) -> dict[str, Any]:
 
 def read_generation(folder: Path, config: Mapping[str, Any]) -> dict[str, Any]:
     """Defaults for generated text. ``generation_config.json`` wins over ``config``."""
-    found = {name: config[name] for name in _SPECIAL if name in config} | read_optional(file_in(folder, GENERATION))
+    own = file_in(folder, GENERATION)
+    inherited = _SPECIAL if own.is_file() else GENERATION_FIELDS
+    found = {name: config[name] for name in inherited if name in config} | read_optional(own)
     ends = found.get("eos_token_id")
     if isinstance(ends, int):
         found["eos_token_id"] = [ends]
