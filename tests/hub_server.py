@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import pytest
 from huggingface_hub import constants
@@ -26,6 +27,13 @@ class Hub:
         self.licence = "mit"
         self.status = 0
         """The answer to everything, if it is not 0."""
+        self.reason = ""
+        """The explanation that comes with that status."""
+        self.revisions = {"main", COMMIT}
+        self.overrides: dict[str, Any] = {}
+        """Fields that replace those of every model's description."""
+        self.etags: dict[str, str] = {}
+        """By file name, what is sent in place of the hash."""
         self.downloads: list[tuple[str, str]] = []
         """The name of each file that was sent, and the part that was asked for."""
 
@@ -50,10 +58,10 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
             name = f"{owner}/{model}"
             files = hub.models.get(name)
             if hub.status:
-                self._send(hub.status, b"")
+                self._send(hub.status, b"", {"X-Error-Message": hub.reason} if hub.reason else {})
             elif files is None:
                 self._send(401, b"", {"X-Error-Code": "RepoNotFound"})
-            elif rest[1:2] not in ([], ["main"], [COMMIT]):
+            elif rest and unquote(rest[1]) not in hub.revisions:
                 self._send(404, b"", {"X-Error-Code": "RevisionNotFound"})
             elif about:
                 self._send(200, json.dumps(self._description(name, files)).encode())
@@ -71,10 +79,12 @@ def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:
                 "cardData": {"license": hub.licence},
                 "siblings": [{"rfilename": file} for file in files],
                 "tags": [],
+                **hub.overrides,
             }
 
         def _file(self, name: str, data: bytes) -> None:
-            headers = {"X-Repo-Commit": COMMIT, "ETag": f'"{hashlib.sha256(data).hexdigest()}"'}
+            etag = hub.etags.get(name) or hashlib.sha256(data).hexdigest()
+            headers = {"X-Repo-Commit": COMMIT, "ETag": f'"{etag}"'}
             part = self.headers.get("Range", "")
             if self.command == "GET":
                 hub.downloads.append((name, part))
@@ -105,7 +115,7 @@ def running(cache: Path, patch: pytest.MonkeyPatch) -> Iterator[Hub]:
     """A hub that the library uses in this process, with an empty cache."""
     hub = Hub()
     server = ThreadingHTTPServer(("127.0.0.1", 0), _handler(hub))
-    thread = threading.Thread(target=server.serve_forever, daemon=True)
+    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True)
     thread.start()
     address = f"http://127.0.0.1:{server.server_port}"
     patch.setattr(constants, "ENDPOINT", address)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from huggingface_hub import constants
+from huggingface_hub import constants, hf_hub_download
 
 from dcnr.adapters.huggingface import hub as downloads
 from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownName, UsageError
@@ -42,6 +43,8 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
         ("https://huggingface.co/openai-community/gpt2?library=transformers", ("openai-community/gpt2", "")),
         ("huggingface.co/openai-community/gpt2", ("openai-community/gpt2", "")),
         ("hf.co/openai-community/gpt2", ("openai-community/gpt2", "")),
+        ("hf.co/openai-community/gpt2/tree/refs%2Fpr%2F1", ("openai-community/gpt2", "refs/pr/1")),
+        ("hf.co/openai-community/gpt2/tree/refs/pr/1", ("openai-community/gpt2", "refs/pr/1")),
         ("gpt2", ("", "")),
         ("models/gpt.yaml", ("", "")),
         ("./gpt2", ("", "")),
@@ -154,6 +157,132 @@ def test_problems_are_one_sentence(hub: Hub, tmp_path: Path, monkeypatch: pytest
         assert "0.0 MiB of free space" in refused(Unavailable, downloads.download, found)
     hub.status = 418
     assert "status 418" in refused(Unavailable, downloads.find, NAME)
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "kind", "message"),
+    [
+        (401, "Invalid credentials in Authorization header", Refused, "the token is not valid"),
+        (402, "egress limit reached", Refused, "quota is used up"),
+        (403, "Access to this resource is disabled.", Refused, "access is denied"),
+        (403, "", Refused, "status 403: access is denied"),
+        (451, "blocked in your region", Unavailable, "status 451"),
+        (500, "", Unavailable, "try again later"),
+    ],
+)
+def test_a_refusal_names_its_cause(status: int, reason: str, kind: type[DCNRError], message: str, hub: Hub) -> None:
+    found = downloads.find(NAME)
+    hub.status, hub.reason = status, reason
+    for call in (lambda: downloads.find(NAME), lambda: downloads.download(found)):
+        with pytest.raises(kind, match=message) as caught:
+            call()
+        assert reason in str(caught.value)
+        assert ("try again" in str(caught.value)) == (status == 500)
+
+
+OUTSIDE = "../../../outside"
+
+
+@pytest.mark.parametrize(
+    ("etags", "overrides", "what"),
+    [
+        ({"model.safetensors": OUTSIDE}, {}, "ETag for model.safetensors"),
+        ({"config.json": OUTSIDE}, {}, "ETag for config.json"),
+        ({"config.json": ".."}, {}, "ETag for config.json"),
+        ({}, {"sha": OUTSIDE}, "commit"),
+        ({}, {"id": OUTSIDE}, "name"),
+    ],
+)
+def test_values_from_the_hub_are_no_paths(
+    etags: dict[str, str], overrides: dict[str, str], what: str, hub: Hub, tmp_path: Path
+) -> None:
+    hub.etags, hub.overrides = etags, overrides
+    hub.revisions.add(OUTSIDE)
+    with pytest.raises(InvalidData, match=f"the hub sent an invalid {what}"):
+        downloads.download(downloads.find(NAME))
+    assert not list(tmp_path.rglob("*outside*"))
+
+
+def test_file_names_and_revisions_are_no_paths(hub: Hub, tmp_path: Path) -> None:
+    hub.revisions.add(OUTSIDE)
+    for source, revision in ((NAME, OUTSIDE), (f"hf.co/{NAME}/tree/..%2F..%2F..%2Foutside", ""), (NAME, "/outside")):
+        with pytest.raises(UsageError, match="expected a branch, tag or commit"):
+            downloads.find(*downloads.located(source, revision))
+    names = [*FILES, f"{OUTSIDE}/config.json", f"{OUTSIDE}/model.safetensors"]
+    hub.overrides = {"siblings": [{"rfilename": name} for name in names]}
+    downloads.download(downloads.find(NAME))
+    assert not list(tmp_path.rglob("*outside*"))
+
+
+def test_a_mirror_with_etags_of_its_own_and_no_commit(hub: Hub) -> None:
+    hub.etags, hub.overrides = {"model.safetensors": "5f3a-1400"}, {"sha": None}
+    folder = downloads.download(downloads.find(NAME))
+    assert (folder.name, (folder / "model.safetensors").read_bytes()) == (COMMIT, WEIGHTS)
+
+
+def test_a_file_system_without_links(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise PermissionError
+
+    monkeypatch.setattr(Path, "symlink_to", refuse)
+    assert (downloads.download(downloads.find(NAME)) / "model.safetensors").read_bytes() == WEIGHTS
+
+
+@pytest.mark.parametrize(
+    ("source", "given", "revision"),
+    [
+        (NAME, "", "main"),
+        (NAME, COMMIT, COMMIT),
+        (NAME, "refs%2Fpr%2F1", "refs/pr/1"),
+        (f"https://huggingface.co/{NAME}/tree/refs%2Fpr%2F1", "", "refs/pr/1"),
+    ],
+)
+def test_a_download_is_found_offline(
+    source: str, given: str, revision: str, hub: Hub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub.revisions.add(revision)
+    where = downloads.located(source, given)
+    online = downloads.find(*where)
+    folder = downloads.download(online)
+    hub.status = 500
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    found = downloads.find(*where)
+    assert (found.origin, found.size_bytes, downloads.left_bytes(found)) == (online.origin, len(WEIGHTS), 0)
+    assert downloads.download(found) == folder
+    assert downloads.find(NAME.upper(), revision).origin == online.origin
+    # This is how transformers looks for it.
+    assert hf_hub_download(NAME, "model.safetensors", revision=revision) == str(folder / "model.safetensors")
+
+
+def test_what_is_missing_offline_is_named(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = downloads.describe(downloads.find(NAME))
+    assert not (folder.parent.parent / "refs").exists()
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    for name in (NAME, "somebody/else"):
+        with pytest.raises(Unavailable, match=f"has no weights of {name}, and the variable HF_HUB_OFFLINE"):
+            downloads.find(name)
+
+
+def test_the_folder_of_a_model_in_the_cache_means_a_snapshot(hub: Hub) -> None:
+    folder = downloads.download(downloads.find(NAME))
+    model = folder.parent.parent
+    other = shutil.copytree(folder, folder.with_name("a" * 40))
+    assert downloads.located(model) == folder
+    assert downloads.located(model, "aaaaaaa") == other
+    with pytest.raises(UnknownName, match=f"no snapshot of the revision 'v2': choose one of main, {other.name} with"):
+        downloads.located(model, "v2")
+    shutil.rmtree(model / "refs")  # As after downloads by commit.
+    with pytest.raises(UnknownName, match="no snapshot of the revision 'main'"):
+        downloads.located(model)
+    shutil.rmtree(other)
+    assert downloads.located(model) == folder
+
+
+def test_a_tokenizer_of_another_format_is_refused_before_the_weights(hub: Hub) -> None:
+    hub.models[NAME] = {"config.json": b"{}", "model.safetensors": WEIGHTS, "tokenizer.model": b"pieces"}
+    with pytest.raises(InvalidData, match=r"found a tokenizer only as tokenizer\.model"):
+        downloads.download(downloads.find(NAME))
+    assert sorted(name for name, _ in hub.downloads) == ["config.json", "tokenizer.model"]
 
 
 def test_without_a_connection_the_message_says_what_else_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,7 @@ import pytest
 import tokenizers
 from safetensors.numpy import load_file, save_file
 
+import dcnr
 from dcnr.adapters.huggingface import read_definition, read_pretrained, write_pretrained
 from dcnr.dataservice.file_kinds import POINTER
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
@@ -192,6 +193,10 @@ FILES = {
         ),
         "found no field weight_map that names the file",
     ),
+    "SentencePiece": (
+        lambda folder: (folder / "tokenizer.json").rename(folder / "tokenizer.model"),
+        "found a tokenizer only as tokenizer.model, expected tokenizer.json. Convert it",
+    ),
     "larger tokenizer": (
         lambda folder: (folder / "tokenizer.json").write_text(tokenizer_of(TOKENS + 1)),
         "found 51 tokens, expected at most vocab_size 50",
@@ -259,6 +264,15 @@ def test_names_of_files_in_another_letter_case(folder):
     assert list(found.weights()) == weights
     with pytest.raises(UsageError, match=r"found Config\.json, expected a folder without a model"):
         write_pretrained(folder, found.definition, {}.__getitem__)
+
+
+def test_a_snapshot_in_the_cache_has_the_name_of_its_model(folder, tmp_path):
+    assert read_pretrained(folder).origin == {"folder": "model"}
+    snapshot = tmp_path / "models--somebody--small" / "snapshots" / ("a" * 40)
+    snapshot.parent.mkdir(parents=True)
+    folder.rename(snapshot)
+    for source in (snapshot, snapshot.parent.parent):
+        assert dcnr.pretrained(source).origin == {"hub": "somebody/small", "revision": "a" * 40}
 
 
 def test_values_in_another_letter_case(folder):

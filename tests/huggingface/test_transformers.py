@@ -7,6 +7,8 @@ This is the only file that imports it, because that takes seconds. Where it is n
 import importlib.util
 import json
 import os
+import shlex
+import sys
 import warnings
 from pathlib import Path
 
@@ -16,6 +18,7 @@ import pytest
 import tokenizers
 
 from dcnr.adapters.huggingface import read_pretrained, write_pretrained
+from dcnr.errors import InvalidData
 from dcnr.network import templates
 from dcnr.network.builder import Graph
 from dcnr.oracle import Trainer
@@ -329,6 +332,18 @@ def test_the_tokenizer_is_loaded_with_its_template(make, transformers, tmp_path)
     assert json.loads(again.tokenizer) == json.loads(inner.to_str())
     assert (again.chat_template, again.licence) == (template, "apache-2.0")
     assert again.generation["eos_token_id"] == ids[1:]
+
+
+def test_the_command_in_the_refusal_converts_a_tokenizer(make, monkeypatch):
+    _, folder = make("gpt2", GPT2)
+    (folder / "vocab.json").write_text('{"a": 0, "b": 1, "ab": 2, "<|endoftext|>": 3}')
+    (folder / "merges.txt").write_text("#version: 0.2\na b\n")
+    with pytest.raises(InvalidData, match=r"only as vocab\.json and merges\.txt") as caught:
+        read_pretrained(folder)
+    program, argument = shlex.split(str(caught.value).partition("python -c")[2])
+    monkeypatch.setattr(sys, "argv", ["-c", argument])
+    exec(program, {})  # In this process, which has imported transformers already.
+    assert tokenizers.Tokenizer.from_str(read_pretrained(folder).tokenizer.decode()).encode("aba").ids == [2, 0]
 
 
 @pytest.mark.trial

@@ -146,9 +146,11 @@ def from_hub(
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:
     """Make a release of a model in a folder."""
     from dcnr.adapters.huggingface import read_pretrained
+    from dcnr.adapters.huggingface.hub_cache import origin_of
 
-    name = name or folder.resolve().name
-    _imported(net, name, {"folder": folder.resolve().name})
+    origin = origin_of(folder)
+    name = name or str(origin.get("hub") or origin["folder"])
+    _imported(net, name, origin)
     pretrained = read_pretrained(folder, context=context)
     _remark(pretrained)
     with progress_bar() as progress:

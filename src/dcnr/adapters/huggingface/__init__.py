@@ -11,6 +11,7 @@
 ``weight_files``   safetensors files, read and written by parts
 ``small_files``    the files beside them
 ``hub``            downloads models from the Hugging Face Hub
+``hub_cache``      the folders in which downloaded models are kept
 =================  ==========================================================================================
 """
 

@@ -14,6 +14,7 @@ from dcnr.adapters.huggingface.common_fields import DROPOUT, check_common, unkno
 from dcnr.adapters.huggingface.decoder import Decoder, build, shown_size
 from dcnr.adapters.huggingface.families import HEAD, Family, Tensor, family_of, tensors
 from dcnr.adapters.huggingface.fields import CONFIG, Fields
+from dcnr.adapters.huggingface.hub_cache import origin_of
 from dcnr.adapters.huggingface.small_files import (
     file_in,
     read_generation,
@@ -85,7 +86,8 @@ def read_pretrained(
     """Read a folder. The weights stay in their files until :meth:`Folder.weights` is called.
 
     ``name`` of the definition; without it, family and size, as in ``gpt2-124m``. ``context``: longest sequence; by default that of the
-    model, and at most ``context_most``. ``origin``: where the folder comes from, by default its name.
+    model, and at most ``context_most``. ``origin``: where the folder comes from; by default its name, or name and commit
+    of a snapshot in the cache of ``huggingface_hub``.
 
     Raises :class:`~dcnr.errors.InvalidNetwork` for a model that is not supported, :class:`~dcnr.errors.InvalidData` for missing or
     damaged files, and :class:`~dcnr.errors.UsageError` for a ``context`` that the model does not have.
@@ -109,7 +111,7 @@ def read_pretrained(
         chat_template=read_template(folder),
         generation=read_generation(folder, read.values),
         licence=read_licence(folder),
-        origin=origin or {"folder": folder.resolve().name},  # The community sees it, so it has no path.
+        origin=origin or origin_of(folder),
         ignored=read.ignored,
         remarks=tuple(remarks),
         _tensors=found,

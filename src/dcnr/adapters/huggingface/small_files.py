@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,8 @@ from dcnr.errors import InvalidData
 
 TOKENIZER = "tokenizer.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
+OTHER_TOKENIZERS = ("tokenizer.model", "spiece.model", "tekken.json", "vocab.json", "merges.txt", "vocab.txt")
+"""Files of tokenizers in formats that need the code of a tokenizer class in ``transformers``."""
 GENERATION = "generation_config.json"
 TEMPLATE = "chat_template.jinja"
 README = "README.md"
@@ -107,12 +110,27 @@ def _text(path: Path) -> str:
     return read_bytes(path).decode("utf-8-sig", "replace")
 
 
+def check_tokenizer_format(folder: Path) -> None:
+    """Raises :class:`InvalidData` if the folder has a tokenizer, but not as ``tokenizer.json``. Its release could never read text."""
+    others = [name for name in OTHER_TOKENIZERS if file_in(folder, name).is_file()]
+    if others and not file_in(folder, TOKENIZER).is_file():
+        program = (
+            "import sys, transformers; transformers.AutoTokenizer.from_pretrained(sys.argv[1])"
+            f'.backend_tokenizer.save(sys.argv[1] + "/{TOKENIZER}")'
+        )
+        raise InvalidData(
+            f"{folder}: found a tokenizer only as {' and '.join(others)}, expected {TOKENIZER}. Convert it, then import the model "
+            f"again: pip install transformers sentencepiece protobuf && python -c '{program}' {shlex.quote(str(folder))}"
+        )
+
+
 def read_tokenizer(folder: Path, vocab: int) -> tuple[bytes, list[str]]:
     """``tokenizer.json``, b"" = none, and remarks about it.
 
     Tokens that the model does not know are left out, because nothing could read them. Raises :class:`InvalidData` if that is more
-    than special tokens.
+    than special tokens, or if the tokenizer has another format.
     """
+    check_tokenizer_format(folder)
     path = file_in(folder, TOKENIZER)
     if not path.is_file():
         return b"", [f"found no {TOKENIZER}: the model has no tokenizer"]
