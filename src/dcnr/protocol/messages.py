@@ -106,7 +106,9 @@ from dcnr.protocol.references import RowsRef as RowsRef
 from dcnr.protocol.references import StateRef as StateRef
 from dcnr.protocol.registration import Capabilities as Capabilities
 from dcnr.protocol.registration import Descriptor as Descriptor
+from dcnr.protocol.registration import EndedSession as EndedSession
 from dcnr.protocol.registration import Heartbeat as Heartbeat
+from dcnr.protocol.registration import Inventory as Inventory
 from dcnr.protocol.registration import Leave as Leave
 from dcnr.protocol.registration import LineSpeed as LineSpeed
 from dcnr.protocol.registration import Message as Message
@@ -116,6 +118,8 @@ from dcnr.protocol.registration import Register as Register
 from dcnr.protocol.registration import Registered as Registered
 from dcnr.protocol.registration import ServingState as ServingState
 from dcnr.protocol.registration import Signed as Signed
+from dcnr.protocol.registration import Unneeded as Unneeded
+from dcnr.protocol.registration import WorkerRestart as WorkerRestart
 from dcnr.protocol.releases import CreateRelease as CreateRelease
 from dcnr.protocol.releases import DeleteRelease as DeleteRelease
 from dcnr.protocol.releases import ListReleases as ListReleases
@@ -739,6 +743,8 @@ class NodeInfo(Message):
     """Where that speed is from: measured, limited or assumed."""
     computed_flops: float = 0.0
     """What it has computed for steps that are done, as far as this orchestrator has seen since its start. Nothing of it is validated."""
+    idle: str = ""
+    """Why unfinished sessions do not use it, as far as that is known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -750,6 +756,8 @@ class NodeList(Message):
 class GetStatus(Message):
     mirrored: str = ""
     """``community`` or ``work``: first wait for a moment until the mirror has this part of the store."""
+    peer: PeerId = PeerId("")
+    """A PNode that wants to know why it is not used."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -780,6 +788,10 @@ class Status(Message):
     """Its id; '' = there is none."""
     mirror: tuple[MirrorState, ...] = ()
     """One, if the store has a mirror."""
+    idle: str = ""
+    """:attr:`NodeInfo.idle` of the PNode that :class:`GetStatus` names."""
+    group_idle: str = ""
+    """The same for the members of its group."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

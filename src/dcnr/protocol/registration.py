@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import Epoch, Incarnation, PeerId, SessionId
+from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId, SessionId, Sha256
 
 
 class Message:
@@ -171,6 +171,44 @@ class LineSpeed(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerRestart(Message):
+    """A PNode has given up a worker process, because it hung or had lost a member of its group."""
+
+    number: int
+    """Counts from 1 in each incarnation of the PNode."""
+    session: SessionId
+    """For which the process computed; '' = none."""
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inventory(Message):
+    """What a PNode has in its home and does not use at the moment. :class:`Unneeded` answers it, unless everything is needed."""
+
+    sessions: tuple[SessionId, ...]
+    """Of which it has states or received tensors."""
+    objects: tuple[Sha256, ...]
+    """Cached weights for serving, and cached shards of remote tables."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EndedSession(Message):
+    session: SessionId
+    last: LogIndex
+    """Of the newest entry of its log. A PNode that knows of a later one keeps the files, because the session was resumed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unneeded(Message):
+    """The part of an :class:`Inventory` that no running session needs. Only sent as its answer, so older PNodes never get it."""
+
+    ended: tuple[EndedSession, ...]
+    dormant: tuple[SessionId, ...]
+    """Sessions that are suspended, or not in this orchestrator's store. Their files are kept for ``home_dormant_s``."""
+    objects: tuple[Sha256, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat(Message):
     sequence: int
     memory_free_bytes: int
@@ -191,3 +229,9 @@ class Heartbeat(Message):
     """The volunteer has paused the PNode, so it is also leaving."""
     continuation: tuple[Signed, ...] = ()
     """That of :class:`Orchestrators`, on a new link, when it is new, and now and then."""
+    restart: tuple[WorkerRestart, ...] = ()
+    """The newest one, for a while after it has happened."""
+    inventory: tuple[Inventory, ...] = ()
+    """One: on a new link, when it has changed, and every ``home_report_s``."""
+    home_problem: str = ""
+    """Why the PNode cannot write to its home."""

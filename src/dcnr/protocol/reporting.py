@@ -170,7 +170,7 @@ class SnapshotFailed(Message):
 class TaskFailed(Message):
     """A VNode could not compute, or its inputs could not be read. If the VNode is unknown, ``vnode`` is the segment's first.
 
-    ``cause`` is ``compute``, ``member`` (a machine of the PNode's group is lost),
+    ``cause`` is ``compute``, ``member`` (a machine of the PNode's group is lost), ``hang`` (its worker process hung),
     ``data`` (rows could not be read), ``state`` (a state object could not be read or
     is damaged), ``ticket`` (of a serving set: a receiver has dropped its ticket) or ``divergence`` (same key, other
     digest; ``reason`` names both senders).

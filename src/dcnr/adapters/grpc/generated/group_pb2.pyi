@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class GroupOffer(_message.Message):
-    __slots__ = ("version", "numeric_class", "node_types", "features", "memory_bytes", "threads", "gflops", "port")
+    __slots__ = ("version", "numeric_class", "node_types", "features", "memory_bytes", "threads", "gflops", "port", "takes_notes")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NUMERIC_CLASS_FIELD_NUMBER: _ClassVar[int]
     NODE_TYPES_FIELD_NUMBER: _ClassVar[int]
@@ -16,6 +16,7 @@ class GroupOffer(_message.Message):
     THREADS_FIELD_NUMBER: _ClassVar[int]
     GFLOPS_FIELD_NUMBER: _ClassVar[int]
     PORT_FIELD_NUMBER: _ClassVar[int]
+    TAKES_NOTES_FIELD_NUMBER: _ClassVar[int]
     version: int
     numeric_class: str
     node_types: _containers.RepeatedScalarFieldContainer[str]
@@ -24,11 +25,14 @@ class GroupOffer(_message.Message):
     threads: int
     gflops: float
     port: int
-    def __init__(self, version: _Optional[int] = ..., numeric_class: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., memory_bytes: _Optional[int] = ..., threads: _Optional[int] = ..., gflops: _Optional[float] = ..., port: _Optional[int] = ...) -> None: ...
+    takes_notes: bool
+    def __init__(self, version: _Optional[int] = ..., numeric_class: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., memory_bytes: _Optional[int] = ..., threads: _Optional[int] = ..., gflops: _Optional[float] = ..., port: _Optional[int] = ..., takes_notes: bool = ...) -> None: ...
 
 class GroupWelcome(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("idle",)
+    IDLE_FIELD_NUMBER: _ClassVar[int]
+    idle: str
+    def __init__(self, idle: _Optional[str] = ...) -> None: ...
 
 class GroupPiece(_message.Message):
     __slots__ = ("head", "sizes", "failure", "vnode", "data")
