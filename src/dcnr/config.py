@@ -231,6 +231,8 @@ class Limits:
     """Time between two updates of a page. It is longer if the orchestrator needs more than a tenth of it for its answers."""
     page_events: int = 400
     """Events on a page, of which at most half are details."""
+    page_same_event_s: float = 5.0
+    """Equal events of two orchestrators within this time are shown as one: a PNode registers at all of them at about the same time."""
     page_points: int = 240
     """Points of a loss curve: one for every three pixels. A longer one has the means of neighbours."""
     page_sessions: int = 8
@@ -425,7 +427,10 @@ class Limits:
     """Largest number of messages that wait for a streaming client, enough for the history of a session. A slower client is
     disconnected."""
     event_log_entries: int = 10_000
-    """Events kept in memory for ``dcnr events``."""
+    """Events kept in memory for ``dcnr events``: this many ``step_done`` events, and as many others, so that steps do not displace them."""
+    log_reads: int = 32
+    """Entries of a session's log that are read concurrently in a search for evaluation results. At 30 ms per read from a bucket, that
+    is about 1,000 entries per second."""
     answer_within_s: float = 3.0
     """If the store does not answer within this time, lists are answered from memory."""
     request_timeout_s: float = 30.0

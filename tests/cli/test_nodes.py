@@ -64,7 +64,8 @@ def test_who_computes_nothing_of_a_session_says_why(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def state(text: str, *, computes: bool) -> tuple[ContributorState, ...]:
-        return (ContributorState(session=SessionId("s" * 32), state=text, computes=computes),)
+        second = "a second updater needs more" * computes
+        return (ContributorState(session=SessionId("s" * 32), state=text, computes=computes, second_updater=second),)
 
     found = [
         node(
@@ -82,9 +83,10 @@ def test_who_computes_nothing_of_a_session_says_why(
 
     monkeypatch.setattr("dcnr.cli.nodes.open_client", client)
     nodes(SimpleNamespace(invoked_subcommand=None), credit=False, export=None, network=None, json=False)
-    *_, counted, updater, reason = capsys.readouterr().out.splitlines()
+    *_, counted, updater, second, reason = capsys.readouterr().out.splitlines()
     assert counted == "1 PNode computes microbatches of session ssssssss"
     assert updater == "  PNode big updates its weights alone"
+    assert second == "  a second updater needs more"
     assert reason == "PNode old computes no microbatches of session ssssssss: its bits would differ"
 
 

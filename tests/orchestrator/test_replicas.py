@@ -237,6 +237,20 @@ def test_an_order_is_repeated_until_it_arrives_and_while_it_is_needed() -> None:
     assert not bench.effects.flows.everywhere
 
 
+def test_a_replica_that_a_pnode_has_kept_is_not_announced_again_for_the_next_client() -> None:
+    bench = Bench()
+    peer = bench.join("one")
+    for request in (1, 2, 3):
+        bench.follow(request)
+        bench.report(peer)
+        assert bench.ready(request) == ["one"]
+        bench.models.gone(request)
+    assert [event.kind for event in bench.events] == ["replica_added"]
+    bench.effects.nodes[peer].servings = ()  # It has unloaded the model.
+    bench.follow(4)
+    assert [event.kind for event in bench.events] == ["replica_added"] * 2
+
+
 def test_in_a_community_strangers_answer_what_certified_pnodes_have_no_time_or_memory_for() -> None:
     bench = Bench(community=community())
     own = bench.join("own", 1.0, operator="o")

@@ -141,6 +141,9 @@ def nodes(
         if updaters := [i.descriptor.peer for i in infos if any(entry.startswith(session) for entry in i.vnodes)]:
             how = "each update its weights" if len(updaters) > 1 else "updates its weights alone"
             say(printable(names.in_text(f"  {' and '.join(f'PNode {peer}' for peer in updaters)} {how}")))
+        for one in (one for info in infos for one in info.contributions if one.session == session):
+            if one.second_updater:
+                say(printable(names.in_text(f"  {one.second_updater}")))
     for info in here:
         if info.upload_source and Verbose.on:
             say(printable(names.in_text(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")))

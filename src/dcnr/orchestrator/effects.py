@@ -75,6 +75,8 @@ class Effects:
         self.out: list[Effect] = []
         self.nodes = Roster(limits, lambda: self.now)
         self.events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
+        self.step_events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
+        """The ``step_done`` events, which would soon displace all others from ``events``."""
         self.on_event: Callable[[m.EventRecord], None] = lambda record: None
         self.on_phase: OnPhase = lambda session, old, new: None
         self._secret = secret
@@ -270,7 +272,7 @@ class Effects:
             session=session or "",
             data=json_bytes(dict(data)).decode(),
         )
-        self.events.append(record)
+        (self.step_events if kind == "step_done" else self.events).append(record)
         self.out.append(Emit(kind=kind, session=session, data=data))
         self.on_event(record)
 

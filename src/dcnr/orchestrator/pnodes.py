@@ -250,7 +250,8 @@ class PNodes:
         node.gone = True
         heard_at = node.pulse.heard_at
         node.reserved, node.servings = {}, ()
-        self._effects.emit("pnode_gone", None, {"peer": peer, "reason": reason})
+        contributed = any(owner.contributors.computes(peer) for owner in self._sessions.owners.values())
+        self._effects.emit("pnode_gone", None, {"peer": peer, "reason": reason, "contributed": contributed})
         for owner in self._sessions.oldest_first():
             owner.node_lost(peer, heard_at, reason)
         self._serving.node_lost(peer)

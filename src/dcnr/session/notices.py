@@ -38,7 +38,7 @@ TYPES: Mapping[str, type] = {
     **dict.fromkeys(("step", "steps", "first", "last", "base_step", "edge", "version", "number", "objects"), int),
     **dict.fromkeys(("current", "ours", "instance", "hosts", "pnodes", "local", "memory_bytes", "missing_bytes"), int),
     **dict.fromkeys(("gflops", "gain_s", "cost_s"), float),
-    **dict.fromkeys(("deleted", "undo"), bool),
+    **dict.fromkeys(("deleted", "undo", "contributed"), bool),
     **dict.fromkeys(("vnodes", "missing", "stage_s"), list),
     **dict.fromkeys(("reason", "result", "cause", "message", "evidence", "invite", "operator", "class", "vnode"), str),
     **dict.fromkeys(("model", "network", "release", "host", "address", "refused_host", "refused_at"), str),
@@ -94,7 +94,7 @@ DETAIL, INFO, WARNING, ERROR = Level
 NOTICES: Mapping[str, Notice] = {
     # PNodes
     "pnode_registered": Notice(INFO, "PNode {peer} has joined, with {gflops} GFLOP/s", "host memory_bytes class"),
-    "pnode_gone": Notice(WARNING, "PNode {peer} is gone: {reason}"),
+    "pnode_gone": Notice(WARNING, "PNode {peer} is gone: {reason}", "contributed"),
     "pnode_back": Notice(INFO, "PNode {peer} is back"),
     "leaving": Notice(INFO, "PNode {peer} hands over its work, and takes nothing new"),
     "of_use_again": Notice(INFO, "PNode {peer} takes work again"),

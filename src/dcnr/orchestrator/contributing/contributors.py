@@ -82,6 +82,11 @@ class Contributors:
     def has(self, peer: PeerId) -> bool:
         return peer in self._peers
 
+    def computes(self, peer: PeerId) -> bool:
+        """Whether a PNode has accepted to compute microbatches of the session."""
+        one = self._peers.get(peer)
+        return one is not None and one.ready and not one.refusal
+
     # --- who contributes ------------------------------------------------------------------------------------
 
     def invite(self, peer: PeerId) -> None:
@@ -170,8 +175,8 @@ class Contributors:
         if peer in self._exchange.updaters():
             other = owner.updaters.other(peer)
             said = f"it updates the weights {f'as PNode {other[:8]} does' if other else 'alone'}; {said}"
-        computes = one is not None and one.ready and not one.refusal
-        return m.ContributorState(session=owner.id, state=said, computes=computes)
+        wanted = owner.moves.second_updater() if list(self._exchange.updaters()) == [peer] else ""
+        return m.ContributorState(session=owner.id, state=said, computes=self.computes(peer), second_updater=wanted)
 
     # --- steps ----------------------------------------------------------------------------------------------
 

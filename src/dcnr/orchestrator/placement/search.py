@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import combinations
 
 from dcnr.ids import PeerId
@@ -93,6 +94,11 @@ def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement 
     return f"{missing}; {unfit}" if unfit else missing
 
 
+def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
+    """Memory that an updater needs for these VNodes, including the microbatches that it computes itself."""
+    return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes)
+
+
 def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     """Where the complete model is updated, by two PNodes if possible, if any number can compute its microbatches. Or why it has to be a
     pipeline, if somebody may have expected something else."""
@@ -100,13 +106,10 @@ def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     if not problem.gradient_bits or not whole or problem.twins:
         return ""
 
-    def updating_bytes(vnodes: VNodes) -> int:
-        return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes)
-
-    need, prefer = updating_bytes(tuple(problem.network.vnodes)), problem.prefer_class
+    need, prefer = updating_bytes(problem, tuple(problem.network.vnodes)), problem.prefer_class
     # What contributors have computed is not audited.
     able = [c for c in here if c.contributing_class and c.trusted]
-    fitting = [c for c in able if c.holds(problem.network, updating_bytes, need)]
+    fitting = [c for c in able if c.holds(problem.network, partial(updating_bytes, problem), need)]
     if any(c.contributing_class == prefer for c in fitting):
         fitting = [c for c in fitting if c.contributing_class == prefer]
     elif any(c.numeric_class == prefer for c in here):

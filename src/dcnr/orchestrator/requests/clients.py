@@ -171,11 +171,14 @@ class Clients:
                 return await self._as_owner(name, partial(self._control, request, message))
             case m.CollectGarbage(session=name):
                 return await self._as_owner(name, partial(self._collect, message))
-            case m.FollowSession(session=name, after_step=after):
+            case m.FollowSession(session=name, after_step=after, evaluations=wanted):
                 owner = await self._owned(name)
+                if wanted:
+                    await owner.history.evaluations()
+                    owner = await self._owned(name)  # Reading a long log takes time, in which the owner may change.
                 with suppress(InvalidData):  # Without the data, the numbers of tokens are too high.
                     await owner.history.count_targets()
-                self._followers.follow(request, owner, after)
+                self._followers.follow(request, owner, after, await owner.history.evaluations() if wanted else ())
             case m.FollowEvents(after=after, follow=follow):
                 self._followers.follow_all(request, after, follow=follow)
             case m.Locate(session=name, vnode=vnode):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from heapq import merge
 from itertools import takewhile
 from typing import Any
 
@@ -39,7 +41,8 @@ class Followers:
     def follow_all(self, request: int, after: int, *, follow: bool) -> None:
         """Send the stored events after number ``after``, then new ones if ``follow``."""
         effects = self._effects
-        records = [r for r in effects.events if r.sequence > after]
+        stored = merge(effects.events, effects.step_events, key=lambda record: record.sequence)
+        records = [record for record in stored if record.sequence > after]
         for record in records:
             effects.respond(request, record, last=not follow and record is records[-1])
         if follow:
@@ -47,9 +50,11 @@ class Followers:
         elif not records:
             effects.respond(request, m.EventRecord(sequence=after, unix_s=0.0, kind="", session="", data="{}"))
 
-    def follow(self, request: int, owner: Owner, after_step: int) -> None:
-        """Send a new follower the placement and the steps so far, in order, and then events as they happen. If the session
-        has ended, send its end at once."""
+    def follow(self, request: int, owner: Owner, after_step: int, evaluations: Iterable[Mapping[str, Any]]) -> None:
+        """Send a new follower ``evaluations``, the placement and the steps so far, in order, and then events as they happen. If the
+        session has ended, send its end at once."""
+        for result in evaluations:
+            self._effects.respond(request, self._record_of(owner, events.Evaluated.kind, dict(result)), last=False)
         if after_step == 0 and owner.placed is not None:
             self._effects.respond(request, self._record_of(owner, owner.placed.kind, owner.placed.data()), last=False)
         follower = Follower(session=owner.id, seen=after_step)

@@ -5,12 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from dcnr.errors import ProtocolError
 from dcnr.session.events import Evaluated
-from dcnr.session.log import Base
+from dcnr.session.log import Base, Entry
 from dcnr.session.recipe import Recipe
 
 Answer = Callable[[Evaluated | str], None]
 """Gets the result, or the reason why there is none."""
+
+
+def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
+    """The results that :meth:`Evaluations.logged` has put into a stored log entry, by step. A malformed entry has none."""
+    try:
+        body = Entry.from_bytes(entry).body
+        return {int(data["step"]): data for data in (*body.get("earlier_validations", ()), body["validation"])}
+    except (ProtocolError, KeyError, TypeError, ValueError):
+        return {}
 
 
 class Evaluations:
@@ -33,10 +43,16 @@ class Evaluations:
         self._last: Base | None = None
         """The commit of the last step, while it waits for an earlier evaluation. No later one could be evaluated in its place."""
         self.newest: Mapping[str, Any] = {}
+        self.results: dict[int, Mapping[str, Any]] = {}
+        """The data of every evaluation by this owner, by step."""
+        self._unlogged: list[Mapping[str, Any]] = []
 
     def logged(self) -> dict[str, Any]:
-        """The newest result, for the next entry of the log."""
-        return {"validation": self.newest} if self.newest else {}
+        """Fields for the log entry that is being written: the newest result, and earlier ones that no entry has yet."""
+        earlier, self._unlogged = self._unlogged[:-1], []
+        if not self.newest:
+            return {}
+        return {"validation": self.newest, **({"earlier_validations": earlier} if earlier else {})}
 
     def go_on_from(self, step: int) -> None:
         """A previous owner has evaluated everything up to the commit of ``step``."""
@@ -58,7 +74,8 @@ class Evaluations:
         def evaluated(found: Evaluated | str) -> None:
             self.busy = False
             if isinstance(found, Evaluated):
-                self.newest = found.data()
+                self.newest = self.results[found.step] = found.data()
+                self._unlogged.append(self.newest)
                 self._emit(found)
             last, self._last = self._last, None
             if last is not None:

@@ -323,7 +323,11 @@ class Served:
             asked_at=effects.now,
         )
         self.replicas[peer] = replica
-        effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
+        # A PNode keeps the model for a while after its last client has gone, so for the next client nothing is added.
+        if not any(
+            one.serving == serving and one.state in ("loading", "ready") for one in effects.nodes[peer].servings
+        ):
+            effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
         self._ask(replica)
 
     # --- messages -------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The steps of a session that are done, as clients hear of them: each once, and in order."""
+"""The finished steps and evaluations of a session, as clients hear of them: each once, and in order."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
+from dcnr.orchestrator.serving.evaluations import results_in
 from dcnr.orchestrator.steps.targets import UNCOUNTED, load_targets
 from dcnr.session import events
+from dcnr.session.log import log_key
 
 if TYPE_CHECKING:
     from dcnr.orchestrator.session.owner import Owner
@@ -25,14 +27,36 @@ class History:
         self._owner = owner
         self._shares: tuple[int, Counter[PeerId]] = 0, Counter()
         """An entry of the log, and the FLOP of each PNode in a step with its placement."""
+        self._inherited = 0
+        """Index of the newest log entry that an earlier owner may have written."""
+        self._searched = 0
+        """Index of the newest log entry whose evaluation results are in ``_evaluated``."""
+        self._evaluated: dict[int, Mapping[str, Any]] = {}
 
     async def load(self) -> None:
         """Read the history before this start: the steps up to the newest commit, with their losses."""
-        known = self._owner.commits
+        known, self._inherited = self._owner.commits, self._owner.fold.last
         await known.load_losses()
         self.steps = [
             self._event(step, loss, known.scales.get(step, 1.0), {}) for step, loss in sorted(known.losses.items())
         ]
+
+    async def evaluations(self) -> list[Mapping[str, Any]]:
+        """The data of all ``evaluated`` events, by ascending step. Those of earlier owners are read from the log on the first call."""
+        owner = self._owner
+        entries: dict[int, bytes] = {}
+
+        async def read(index: int) -> None:
+            entries[index] = await owner.effects.read(log_key(owner.id, index)) or b""
+
+        while owner.recipe.eval_every and self._searched < self._inherited:
+            last = min(self._searched + owner.effects.limits.log_reads, self._inherited)
+            await owner.effects.flows.together([read(index) for index in range(self._searched + 1, last + 1)])
+            while self._searched < last:  # A concurrent call may have searched some of these entries.
+                self._searched += 1
+                self._evaluated |= results_in(entries[self._searched])
+            entries.clear()
+        return [data for _, data in sorted((self._evaluated | owner.evaluations.results).items())]
 
     async def count_targets(self) -> None:
         """Find out first which targets are ignored, if this orchestrator has not continued the session itself. Raises

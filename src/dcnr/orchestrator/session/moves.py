@@ -13,8 +13,11 @@ from typing import TYPE_CHECKING
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
+from dcnr.network.memory import mb
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Placement, Problem
+from dcnr.orchestrator.placement.refusals import usable
+from dcnr.orchestrator.placement.search import updated, updating_bytes
 from dcnr.protocol import messages as m
 
 if TYPE_CHECKING:
@@ -197,6 +200,20 @@ class Moves:
         if isinstance(answer, str) or not answer.contributed or answer.spots != self._owner.fold.spots():
             return None
         return next(iter(answer.twins.values()), None)
+
+    def second_updater(self) -> str:
+        """For people: what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""
+        problem, (host,) = self._problem(), self._owner.hosts()
+        if (second := self._second(updated(problem, usable(problem)[0]))) is not None:
+            return f"PNode {second[:8]} can become the second updater in a short stop, unless the session is too short for that"
+        node = self._owner.effects.nodes[host]
+        needs = [
+            f"{mb(updating_bytes(problem, tuple(problem.network.vnodes)))} of free memory",
+            "the same numeric class",
+        ]
+        if node.operator:
+            needs.append("a certificate of another operator (`dcnr trust issue`)")
+        return f"a second updater needs a PNode that updates no other session, with {', '.join(needs[:-1])} and {needs[-1]}"
 
     def _pair_if_worthwhile(self) -> None:
         """Look for a second updater among the PNodes that seem to stay, if the session has long enough to go."""
