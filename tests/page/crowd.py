@@ -45,6 +45,8 @@ class Crowd:
         self.hosts = {vnode: peer(at * pnodes // len(self.order)) for at, vnode in enumerate(self.order)}
         self.name, self.step, self.state, self.reason = name, 0, "running", ""
         self.gone, self.contributes, self.away, self.asked = set(), False, False, 0
+        self.evaluations = []
+        """Those before anybody has looked."""
         self.log, self.steps = asyncio.Queue(), asyncio.Queue()
         self._sequence, self._begun = 0, time.time()
 
@@ -84,6 +86,7 @@ class Crowd:
             step=self.step, steps=100_000, loss=self.loss, committed_step=self.step, epoch=1, created_unix_s=self._begun,
             placement=tuple(m.Location(vnode=vnode, peer=host) for vnode, host in self.hosts.items()),
             record=replace(RECORD, tokenizer="t" * 64, context=64, rewrites=()).to_bytes(),
+            validation=json.dumps(self.evaluations[-1].data()) if self.evaluations else "",
         )  # fmt: skip
 
     async def nodes(self):
@@ -117,6 +120,8 @@ class Crowd:
 
     async def stream(self, message, watched=False):
         queue = self.log if isinstance(message, m.FollowEvents) else self.steps
+        for one in self.evaluations if isinstance(message, m.FollowSession) and message.evaluations else ():
+            yield m.EventRecord(sequence=0, unix_s=0.0, kind=one.kind, session=SESSION, data=json.dumps(one.data()))
         while True:
             yield await queue.get()
 

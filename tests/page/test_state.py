@@ -5,6 +5,7 @@ import hashlib
 import json
 import sys
 from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -12,9 +13,10 @@ import pytest
 from dcnr.adapters.http.entrance import Access
 from dcnr.adapters.http.page import STATIC, patch
 from dcnr.client.watching import watch
-from dcnr.client.watching.runs import Curve
+from dcnr.client.watching.runs import Curve, Samples
+from dcnr.protocol import messages as m
 from dcnr.session import events as e
-from tests.page.crowd import SESSION, Crowd, peer, served, status
+from tests.page.crowd import SESSION, Crowd, descriptor, peer, served, status
 
 LOST = e.PNodeLost(peer=peer(1), reason="it was silent", vnodes=("a", "b"))
 MOVED = [e.VNodeMoved(vnode=vnode, source=peer(1), target=peer(2), index=3, why="") for vnode in "ab"]
@@ -86,6 +88,76 @@ async def test_the_loss_of_a_contributor_is_shown_and_that_of_an_idle_machine_is
         assert (await incident(crowd, state))["text"] == "Others compute its microbatches. Nothing was lost."
 
 
+async def test_the_loss_of_a_contributor_is_shown_to_a_viewer_who_comes_later():
+    crowd = Crowd()
+    crowd.gone = {1}
+    crowd.emit("pnode_gone", session="", peer=peer(1), reason="it was silent", contributed=True)
+    async with watched(crowd) as state:
+        assert (await incident(crowd, state))["name"] == "machine-1"
+
+
+async def test_a_viewer_who_comes_after_the_end_sees_all_evaluations_and_no_machine_at_work():
+    crowd = Crowd()
+    results = [e.Evaluated(step=step, loss=100.0 - step, rows=8) for step in range(1, 23)]
+    crowd.train(22)
+    crowd.state, crowd.evaluations = "finished", results
+    async with watched(crowd) as state:
+        found = await state(lambda found: len(found["sessions"][SESSION]["losses"]) == 22)
+        assert found["sessions"][SESSION]["validations"] == {str(one.step): one.loss for one in results}
+        assert (found["sessions"][SESSION]["working"], found["totals"]["working"]) == (0, 0)
+        crowd.state, crowd.gone = "running", {2}
+        assert (await state(lambda found: found["totals"]["working"]))["sessions"][SESSION]["working"] == 2
+
+
+class TwoOrchestrators(Crowd):
+    """``logs``: the event log of each; ``asked_now``: the one that answers. The second one owns the session."""
+
+    def __init__(self):
+        super().__init__(event_log_entries=4)
+        self.logs, self.asked_now = ([], []), 0
+
+    def record(self, number, unix_s, reason):
+        log, data = self.logs[number], json.dumps({"reason": reason})
+        log.append(m.EventRecord(sequence=len(log) + 1, unix_s=unix_s, kind="session_forbidden", session="", data=data))
+        return log[-1]
+
+    async def status(self):
+        return replace(await super().status(), descriptor=descriptor(100 + self.asked_now))
+
+    async def find(self, session):
+        return replace(await super().find(session), owner=peer(101))
+
+    async def stream(self, message, watched=False):
+        if isinstance(message, m.FollowEvents):  # It ends, so each round asks again.
+            for record in self.logs[self.asked_now][message.after :]:
+                yield record
+        else:
+            while True:
+                yield await self.steps.get()
+
+
+async def test_no_event_is_shown_twice_when_the_gateway_changes_between_orchestrators():
+    crowd = TwoOrchestrators()
+
+    async def reasons_after(number, unix_s, reason):
+        crowd.asked_now = number
+        crowd.record(number, unix_s, reason)
+        events = (await state(lambda found: reason in json.dumps(found["events"])))["events"]
+        return [one["text"].rpartition(" ")[2] for one in sorted(events.values(), key=lambda one: one["unix_s"])]
+
+    async with watched(crowd) as state:
+        crowd.record(0, 10.0, "same")
+        crowd.record(0, 11.0, "same")
+        crowd.record(1, 11.5, "same")  # The second orchestrator's report of the same thing.
+        await reasons_after(0, 20.0, "first")
+        crowd.steps.put_nowait(crowd.record(1, 30.0, "streamed"))  # It comes with the session's stream, and in the log.
+        await state(lambda found: "streamed" in json.dumps(found["events"]))
+        await reasons_after(1, 40.0, "second")
+        await reasons_after(1, 50.0, "third")
+        shown = await reasons_after(0, 60.0, "returned")
+    assert shown == ["same", "same", "first", "streamed", "second", "third", "returned"]
+
+
 async def test_a_session_that_waits_is_a_problem_with_the_names_of_machines():
     crowd = Crowd()
     crowd.state, crowd.reason = "waiting", f"PNode {peer(2)[:8]} has too little memory"
@@ -142,6 +214,17 @@ def test_a_curve_has_no_point_that_json_lacks():
     for step, loss in enumerate((float("nan"), sys.float_info.max, 2.0), 1):
         curve.add(step, loss)
     assert curve.points() == {"3": 2.0}
+
+
+def test_too_many_evaluations_are_thinned_out_whatever_their_order():
+    forward, backward = Samples(10), Samples(10)
+    for step in range(1, 101):
+        forward.add(7 * step, float(step))
+        for _ in range(2):
+            backward.add(7 * (101 - step), 101.0 - step)
+    assert forward.points() == backward.points()
+    assert 5 <= len(forward.points()) <= 10
+    assert forward.points()["700"] == 100.0
 
 
 def test_a_patch_has_only_what_has_changed():

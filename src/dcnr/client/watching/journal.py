@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
 from dcnr.client.description import FIRST_PHASE, LAST_PHASE, explain
+from dcnr.config import Limits
 from dcnr.membership.names import Names
 from dcnr.protocol.messages import EventRecord
 from dcnr.session import events as e
@@ -51,9 +52,12 @@ class _Incident:
 
 
 class Journal:
-    """See the module's docstring. ``most``: events that are kept."""
+    """See the module's docstring."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, limits: Limits) -> None:
+        most, self._limits = limits.page_events, limits
+        self._taken: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
+        """Recent events by the hash of their content and their period of time, each with its source, sequence number and time."""
         self._numbers = count(1)
         self._new: tuple[deque[tuple[int, EventRecord, str, str]], ...] = (
             deque(maxlen=most // 2),
@@ -63,14 +67,18 @@ class Journal:
         self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
-    def take(self, record: EventRecord, event: e.SessionEvent, contributors: Collection[str]) -> None:
-        """``contributors``: the PNodes that have lately computed microbatches."""
+    def take(self, record: EventRecord, event: e.SessionEvent, source: str, contributors: Collection[str]) -> None:
+        """``source``: the orchestrator that has emitted the event. ``contributors``: the PNodes that have lately computed microbatches,
+        which older orchestrators do not say in their events."""
+        if record.kind != e.StepDone.kind and self._is_repeated(record, source):
+            return
         if record.kind not in _TOO_MANY:
             level, text = explain(record.kind, record.data)
             self._new[level is not Level.DETAIL].append((next(self._numbers), record, level, text or record.kind))
         match event:
-            case e.Other(name="pnode_gone", values={"peer": peer, "reason": reason}) if peer in contributors:
-                self._begin(peer, record, reason, "Others compute its microbatches. Nothing was lost.")
+            case e.Other(name="pnode_gone", values={"peer": peer, "reason": reason} as values):
+                if values.get("contributed", peer in contributors):
+                    self._begin(peer, record, reason, "Others compute its microbatches. Nothing was lost.")
             case e.Other(name="updater_lost" | "twin_replaced", values={"lost": peer, "by": by} as values):
                 rest = f"{by[:12]} has the same weights, and goes on" if by else "Another machine computes the same"
                 self._begin(peer, record, values.get("reason", ""), f"{rest}. Nothing was lost.")
@@ -80,6 +88,21 @@ class Journal:
                 for incident in self._incidents:
                     if incident.session and incident.session == record.session:
                         _follow(incident, event)
+
+    def _is_repeated(self, record: EventRecord, source: str) -> bool:
+        """Whether this event was taken before: from another stream, or as another orchestrator's report of the same thing."""
+        within_s = self._limits.page_same_event_s
+        content, period = hash((record.kind, record.session, record.data)), int(record.unix_s // within_s)
+        for near in (period - 1, period, period + 1):
+            by, sequence, unix_s = self._taken.get((content, near), (source, -1, 0.0))
+            if by == source and record.sequence <= sequence and record.unix_s <= unix_s:
+                return True
+            if by != source and abs(record.unix_s - unix_s) <= within_s:
+                return True
+        self._taken[content, period] = source, record.sequence, record.unix_s
+        if len(self._taken) > self._limits.event_log_entries:
+            self._taken.popitem(last=False)
+        return False
 
     def _begin(self, peer: str, record: EventRecord, reason: str, outcome: str) -> _Incident:
         for same in [one for one in self._incidents if one.peer == peer and one.settled]:

@@ -58,12 +58,12 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
     for session, count in Counter(entry.partition("/")[0] for entry in info.vnodes).items():
         if session in shared:
             work.append(f"updates the weights of {name(session)}")
-        elif session in runs:
+        elif session in runs and runs[session].ongoing:
             work.append(f"trains {count} of the {len(runs[session].info.placement)} parts of {name(session)}")
             why.append(runs[session].why.get(info.descriptor.peer, ""))
     work += [f"computes gradients for {name(one.session)}" for one in shared.values() if one.computes]
     work += [f"is {answering(serving)}" for serving in info.servings]
-    why += [one.state for one in shared.values()]
+    why += [text for one in shared.values() for text in (one.state, one.second_updater)]
     reasons = "; ".join(filter(None, why))
     if info.colour == "yellow":
         return "silent", "Silent for a moment", "If it stays so, others take its work."

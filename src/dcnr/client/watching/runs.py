@@ -40,6 +40,27 @@ class Curve:
         return {str(round(step)): value for step, value in means if math.isfinite(value)}  # Rounding may overflow.
 
 
+class Samples:
+    """Values by step that may arrive in any order and repeatedly, as at most ``most`` points. Of too many, the last one of each range of
+    steps is kept."""
+
+    def __init__(self, most: int) -> None:
+        self._most, self._width = most, 1
+        self._kept: dict[int, tuple[int, float]] = {}
+
+    def add(self, step: int, value: float) -> None:
+        place = (step - 1) // self._width
+        if step >= self._kept.get(place, (step, value))[0]:
+            self._kept[place] = step, value
+        while len(self._kept) > self._most:
+            self._width *= 2
+            self._kept = {place // 2: point for place, point in sorted(self._kept.items())}
+
+    def points(self) -> dict[str, float]:
+        rounded = ((step, float(f"{value:.5g}")) for step, value in sorted(self._kept.values()))
+        return {str(step): value for step, value in rounded if math.isfinite(value)}
+
+
 class WatchedRun:
     """See the module's docstring. ``points``: of a curve."""
 
@@ -47,6 +68,8 @@ class WatchedRun:
         self.info = info
         self.seen = 0
         """The newest step of the curve."""
+        self.complete = False
+        """Whether the session's own stream has reached its end, and so has brought all evaluations."""
         self.why: Mapping[str, str] = {}
         """By PNode, the reason of the placement."""
         self.full = ""
@@ -57,8 +80,7 @@ class WatchedRun:
             self.record = Record.from_bytes(info.record)
         self._old = info.step
         """Its own stream has no times of the steps up to this one."""
-        self._losses, self._validations = Curve(points), Curve(points)
-        self._validated = 0
+        self._losses, self._validations = Curve(points), Samples(points)
         self._done: deque[tuple[int, float, int]] = deque(maxlen=SPEED_STEPS + 1)
         """The newest steps, with their times and their numbers of ``unit``."""
         self._unit = "tokens"
@@ -69,6 +91,7 @@ class WatchedRun:
 
     def take(self, event: SessionEvent, unix_s: float, *, logged: bool) -> None:
         """An event of the orchestrator's log, which may be old, or of the session's own stream, which has every step."""
+        self.complete &= logged  # The stream continues, so the session was resumed.
         match event:
             case StepDone():
                 self._unit = "rows" if event.rows else "tokens"
@@ -77,8 +100,7 @@ class WatchedRun:
                     self._losses.add(event.step, event.loss)
                 if (logged or event.step > self._old) and (not self._done or event.step > self._done[-1][0]):
                     self._done.append((event.step, unix_s, event.rows or event.tokens))
-            case Evaluated() if event.step > self._validated:
-                self._validated = event.step
+            case Evaluated():
                 self._validations.add(event.step, event.loss)
             case Placed():
                 self.why = {peer: plain_reasons(event.why.get(vnode, "")) for vnode, peer in event.vnodes.items()}
@@ -88,6 +110,7 @@ class WatchedRun:
                 self.full = ""
             case _ if event.kind in ENDED_STATES:
                 self._done.clear()  # A pause says nothing about the speed.
+                self.complete |= not logged
 
     def speed(self) -> dict[str, float]:
         """Empty if it is unknown."""
@@ -102,7 +125,7 @@ class WatchedRun:
     def row(self) -> dict[str, Any]:
         info = self.info
         if info.validation:
-            self.take(parse(Evaluated.kind, info.validation), 0.0, logged=False)
+            self.take(parse(Evaluated.kind, info.validation), 0.0, logged=True)
         return {
             "name": info.name or info.network_name,
             "model": info.network_name,

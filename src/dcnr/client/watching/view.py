@@ -30,7 +30,7 @@ class View:
         self.credits: dict[str, m.Credit] = {}
         self.datasets: dict[str, str] = {}
         """The names of those of the runs."""
-        self._journal = Journal(limits.page_events)
+        self._journal = Journal(limits)
         self._colours: dict[str, int] = {}
         self._contributors: set[str] = set()
 
@@ -43,19 +43,26 @@ class View:
                 runs[info.session].info = info
         self.runs = runs
 
-    def take(self, record: m.EventRecord, *, logged: bool, new: bool) -> None:
-        """See :meth:`WatchedRun.take`. ``new``: no other stream has it."""
+    def take(self, record: m.EventRecord, *, logged: bool, source: str) -> None:
+        """See :meth:`WatchedRun.take`. ``source``: the orchestrator that has emitted the event; '' = it is not for the journal."""
         event = parse(record.kind, record.data)
         if record.session in self.runs:
             self.runs[record.session].take(event, record.unix_s, logged=logged)
-        if new:
-            self._journal.take(record, event, self._contributors)
+        if source:
+            self._journal.take(record, event, source, self._contributors)
 
     def state(self, status: m.Status, nodes: Sequence[m.NodeInfo]) -> dict[str, Any]:
         names = Names(nodes)
         machines = self._machines(nodes, names)
+        working = Counter(
+            session
+            for info in nodes
+            if machines[info.descriptor.peer]["state"] == "working"
+            for session in _sessions_of(info)
+        )
         sessions: dict[str, dict[str, Any]] = {
             id: run.row()
+            | {"working": working[id] if run.ongoing else 0}
             | {"reason": names.in_text(run.info.reason), "dataset_name": self.datasets.get(run.info.dataset, "")}
             for id, run in self.runs.items()
         }
@@ -125,6 +132,13 @@ class View:
             if info.release.reads:
                 title = info.release.name + f" ({CURRENT})" * info.current
                 yield {"model": info.id, "title": title, "chat": chats[info.id]}
+
+
+def _sessions_of(info: m.NodeInfo) -> set[str]:
+    """The sessions for which a PNode hosts VNodes or computes microbatches."""
+    return {entry.partition("/")[0] for entry in info.vnodes} | {
+        one.session for one in info.contributions if one.computes
+    }
 
 
 def _release(info: ReleaseInfo) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from dcnr.client.watching import details
 from dcnr.client.watching.runs import WatchedRun
 from dcnr.client.watching.view import View
 from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.ids import Incarnation
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import Manifest
 from dcnr.session.record import Record
@@ -42,8 +43,8 @@ class Watch:
         """That of the event log under '', and those of sessions."""
         self._view = View(self._limits)
         self._orchestrator: m.Descriptor | None = None
-        self._sequence = 0
-        """Of its newest event."""
+        self._sequences: dict[str, tuple[Incarnation, int]] = {}
+        """By orchestrator, its start and the sequence number of the newest event that was read from its log."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -106,7 +107,7 @@ class Watch:
                 unseen = 0 if self._viewers else unseen + 1
         finally:
             streams, self._streams = self._streams.values(), {}
-            self._view, self._orchestrator = View(self._limits), None
+            self._view, self._orchestrator, self._sequences = View(self._limits), None, {}
             for stream in streams:
                 stream.cancel()
             await asyncio.gather(*streams, return_exceptions=True)
@@ -156,14 +157,13 @@ class Watch:
         """Begin the streams that are missing, also after an error, and end those that nobody needs."""
         runs, known = self._view.runs, self._orchestrator
         other = known is None or (known.peer, known.incarnation) != (orchestrator.peer, orchestrator.incarnation)
-        if other:
-            self._orchestrator, self._sequence = orchestrator, 0
+        self._orchestrator = orchestrator
         for id, stream in list(self._streams.items()):
             if stream.done() or (id not in runs if id else other):
                 self._streams.pop(id).cancel()
-        self._begin("", self._log)
+        self._begin("", partial(self._log, orchestrator))
         for id, run in runs.items():
-            if run.ongoing or run.seen < min(run.info.step, run.info.committed_step):
+            if run.ongoing or not run.complete or run.seen < min(run.info.step, run.info.committed_step):
                 self._begin(id, partial(self._session, run))
 
     def _begin(self, id: str, read: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -171,21 +171,23 @@ class Watch:
             self._streams[id] = asyncio.create_task(read())
             self._streams[id].add_done_callback(_log_failure)
 
-    async def _log(self) -> None:
-        async with aclosing(self._client.stream(m.FollowEvents(after=self._sequence, follow=True))) as records:
+    async def _log(self, orchestrator: m.Descriptor) -> None:
+        incarnation, after = self._sequences.get(orchestrator.peer, (None, 0))
+        wanted = m.FollowEvents(after=after if incarnation == orchestrator.incarnation else 0, follow=True)
+        async with aclosing(self._client.stream(wanted)) as records:
             async for record in records:
                 assert isinstance(record, m.EventRecord)
-                self._sequence = record.sequence
-                self._view.take(record, logged=True, new=True)
+                self._sequences[orchestrator.peer] = orchestrator.incarnation, record.sequence
+                self._view.take(record, logged=True, source=orchestrator.peer)
 
     async def _session(self, run: WatchedRun) -> None:
-        wanted = m.FollowSession(session=run.info.session, after_step=run.seen)
+        wanted = m.FollowSession(session=run.info.session, after_step=run.seen, evaluations=True)
         async with aclosing(self._client.stream(wanted, watched=True)) as records:
             async for record in records:
                 assert isinstance(record, m.EventRecord)
                 # The log only has the events of its own orchestrator. Those without a number are repetitions.
                 elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
-                self._view.take(record, logged=False, new=elsewhere and record.sequence > 0)
+                self._view.take(record, logged=False, source=run.info.owner if elsewhere and record.sequence else "")
 
     # --- details --------------------------------------------------------------------------------------------
 

@@ -30,7 +30,7 @@ function Training({ session, state, live }) {
         ["Loss", session.loss?.toFixed(3) ?? soon],
         [`${session.unit === "rows" ? "Rows" : "Tokens"} per second`, session.per_s ? speed(session.per_s) : soon],
         ["Time left", session.per_s ? duration(session.left_s) : soon],
-        ["Machines at work", `${number(state.totals.working)} of ${number(state.totals.machines)}`],
+        ["Machines at work", isOngoing(session) && `${number(session.working)} of ${number(state.totals.machines)}`],
       ]} />
       <h2>Loss <span class="muted">by step; the lower, the more it has learned</span></h2>
       ${Object.keys(session.losses).length ? html`<${Chart} curves=${curves} />` : html`<${Empty}>The curve begins with the first step.<//>`}
