@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tomllib
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -164,3 +165,10 @@ def test_the_cpu_build_of_torch_is_installed_first() -> None:
     """With it, `dcnr[pnode]` has what it needs, and pip does not install the build with CUDA."""
     assert "pip install torch --index-url https://download.pytorch.org/whl/cpu" in SETUP
     assert PAGE.index(SETUP) < min(PAGE.index(WHEEL), PAGE.index(GIT))
+
+
+def test_the_documented_extra_has_the_packages_that_the_commands_of_the_readme_need() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    readme = (ROOT / "README.md").read_text()
+    assert ("[pnode]" in WHEEL, "--http" in readme, "import-hf" in readme) == (True, True, True)
+    assert {*extras["http"], *extras["hf"]} <= {*extras["pnode"]}
