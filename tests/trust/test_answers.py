@@ -50,6 +50,7 @@ EVIDENCE = WrongAnswer(
 
 def test_receipts_and_evidence_are_read_as_they_were_written() -> None:
     assert AnswerReceipt.from_bytes(ANSWERED.to_bytes()) == ANSWERED
+    assert b"min_tokens" not in ANSWERED.to_bytes(), "version 0.2.0 refuses receipts with other fields"
     opened, objects = from_file(to_file(seal(EVIDENCE, ORCHESTRATOR), [WEIGHTS]), verify)
     assert (opened.evidence, opened.collector) == (EVIDENCE, peer_of(ORCHESTRATOR.key))
     assert list(objects.values()) == [WEIGHTS]
@@ -67,6 +68,7 @@ def test_receipts_and_evidence_are_read_as_they_were_written() -> None:
         ({"states": {VNodeId("v"): Sha256("0" * 64)}}, "not those with which"),
         ({"definition": b"[]"}, "not those with which"),
         ({"precision": "float32"}, "not those with which"),
+        ({"source": "another release"}, "not those with which"),
         ({"objects": (Sha256("0" * 64),)}, "are not the weights"),
     ],
 )

@@ -67,6 +67,8 @@ class Ask(Message):
     """-1 = none, else of each token and of so many most probable ones."""
     prompt_logprobs: bool = False
     """Also those of the prompt's tokens."""
+    min_tokens: int = 0
+    """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,7 +137,7 @@ class FollowReplicas(Message):
     target: str
     """A release, ``current``, a session or a model."""
     precision: str = ""
-    """Of the weights: ``fp16`` or ``float32``; '' = fp16 where the kernels for it are exact."""
+    """Of the weights: ``fp16`` or ``float32``; '' = fp16."""
     avoid: tuple[PeerId, ...] = ()
     """PNodes that have not answered this client, although the orchestrator may reach them."""
 
@@ -160,6 +162,8 @@ class Replica(Message):
     """Of a round trip between the orchestrator and the PNode."""
     audited: bool = False
     """No operator of the community certifies it. So it signs its answers, which clients report (:class:`ReportAnswer`)."""
+    features: tuple[str, ...] = ()
+    """Those of :data:`dcnr.session.recipe.FEATURES` that all PNodes of the replica have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,6 +15,7 @@ def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
         (not ask.prompt, "the prompt is empty: it needs at least one token"),
         (not 0 <= ask.given < max(len(ask.prompt), 1), "the given tokens must be the end of the prompt, after at least one other"),
         (ask.max_tokens < ask.given, f"max_tokens is {ask.max_tokens}, expected at least the {ask.given} tokens that are given"),
+        (not 0 <= ask.min_tokens <= ask.max_tokens, f"min_tokens is {ask.min_tokens}, expected 0 to max_tokens"),
         (length > context, f"prompt and answer may have {context} tokens together, found {length}"),
         (ask.prompt and not 0 <= min(ask.prompt) <= max(ask.prompt) < vocabulary, f"the prompt has tokens outside the model's vocabulary of {vocabulary}"),
         # Not a number is in no range.

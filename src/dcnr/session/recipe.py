@@ -40,6 +40,8 @@ EXACT = ("best", "portable")
 PORTABLE = "portable"
 APART = "weight-gradients-step"
 """Of :data:`FEATURES`: the one that a PNode has only if it was started so."""
+MIN_TOKENS = "min-tokens"
+"""Of :data:`FEATURES`: :attr:`dcnr.protocol.answering.Ask.min_tokens`."""
 ANSWERS = "answers"
 """Of :data:`FEATURES`: answering questions to whole models, which no recipe needs."""
 RELEASES = "releases"
@@ -402,6 +404,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "delay": lambda recipe, _: recipe.delay != 0,
     ANSWERS: lambda recipe, _: False,
     RELEASES: lambda *_: False,
+    MIN_TOKENS: lambda *_: False,
 }
 """What PNodes of the first release cannot do, by name, and whether a recipe needs it, given all optimizers that are used.
 

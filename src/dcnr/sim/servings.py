@@ -31,16 +31,7 @@ def drawn(model: str, text: Sequence[int], seed: int) -> int:
 
 def receipt(process: Process, question: m.Ask, tokens: Sequence[int]) -> AnswerReceipt:
     """What a PNode has to sign about its answer."""
-    return AnswerReceipt(
-        peer=process.peer,
-        serving=question.serving,
-        serving_class=_CLASS,
-        vocabulary=VOCABULARY,
-        prompt=question.prompt,
-        given=question.given,
-        sampling=question.sampling,
-        tokens=tuple(tokens),
-    )
+    return AnswerReceipt.of(question, process.peer, _CLASS, VOCABULARY, tokens)
 
 
 def signed(receipt: AnswerReceipt) -> m.Signed:

@@ -25,9 +25,13 @@ ANSWER = "answer"
 """The purpose of the signature of a receipt."""
 
 
-def served_id(network: str, rewrites: Iterable[str], states: Mapping[VNodeId, Sha256], precision: str) -> str:
-    """Digest of everything that decides about the answers of a model. ``network``: the id of its definition."""
-    return hashlib.sha256(json_bytes([network, list(rewrites), dict(states), precision])).hexdigest()
+def served_id(
+    network: str, rewrites: Iterable[str], states: Mapping[VNodeId, Sha256], precision: str, source: str = ""
+) -> str:
+    """Digest of everything that decides about the answers of a model. ``network``: the id of its definition. ``source``: identifies the
+    session or release; empty in evidence of version 0.2.0."""
+    parts = [network, list(rewrites), dict(states), precision]
+    return hashlib.sha256(json_bytes([*parts, source] if source else parts)).hexdigest()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,9 +51,31 @@ class AnswerReceipt:
     tokens: tuple[int, ...]
     audit: Sha256 = Sha256("")
     """The answer that was computed again, with another PNode's tokens in the text before each of these; empty = the answer itself."""
+    min_tokens: int = 0
+    suppressed: tuple[int, ...] = ()
+    """Tokens that could not be drawn before the answer had ``min_tokens``."""
+
+    @staticmethod
+    def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> AnswerReceipt:
+        """What a PNode has to sign about its answer to a request."""
+        return AnswerReceipt(
+            peer=peer,
+            serving=ask.serving,
+            serving_class=serving_class,
+            vocabulary=vocabulary,
+            prompt=ask.prompt,
+            given=ask.given,
+            sampling=ask.sampling,
+            tokens=tuple(tokens),
+            min_tokens=ask.min_tokens,
+            suppressed=ask.stop if ask.min_tokens else (),
+        )
 
     def to_bytes(self) -> bytes:
-        return json_bytes(asdict(self))
+        values = asdict(self)
+        if not self.min_tokens:  # Then version 0.2.0 reads it, too.
+            del values["min_tokens"], values["suppressed"]
+        return json_bytes(values)
 
     @staticmethod
     def from_bytes(data: bytes) -> AnswerReceipt:
@@ -66,6 +92,8 @@ class AnswerReceipt:
                 sampling=Sampling(**{str(name): _number(number) for name, number in value["sampling"].items()}),
                 tokens=tuple(map(int, value["tokens"])),
                 audit=Sha256(str(value["audit"])),
+                min_tokens=int(value.get("min_tokens", 0)),
+                suppressed=tuple(map(int, value.get("suppressed", ()))),
             )
             if receipt.to_bytes() != data:
                 raise ValueError("it is not in its canonical form")
@@ -87,6 +115,8 @@ class AnswerReceipt:
             prompt=(*self.prompt, *self.tokens),
             given=given,
             max_tokens=given,
+            min_tokens=min(self.min_tokens, given),
+            stop=self.suppressed,
             sampling=self.sampling,
         )
 
@@ -128,6 +158,8 @@ class WrongAnswer:
     """The weights. Their hashes follow from what the PNode has signed (:func:`served_id`)."""
     objects: tuple[Sha256, ...] = ()
     """Those of them that are stored, in the order of a file; none = they are too large."""
+    source: str = ""
+    """See :func:`served_id`."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -140,6 +172,7 @@ class WrongAnswer:
                 "states": dict(self.states),
                 "objects": list(self.objects),
             }
+            | ({"source": self.source} if self.source else {})
         )
 
     @staticmethod
@@ -154,6 +187,7 @@ class WrongAnswer:
                 precision=str(value["precision"]),
                 states={VNodeId(str(v)): Sha256(str(sha256)) for v, sha256 in value["states"].items()},
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
+                source=str(value.get("source", "")),
             )
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise ProtocolError(f"malformed evidence: {error}") from error
@@ -186,7 +220,7 @@ class WrongAnswer:
             if len(other.tokens) != len(answer.tokens) or first_wrong(answer, other) < 0:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
         network = hashlib.sha256(self.definition).hexdigest()
-        if served_id(network, self.rewrites, self.states, self.precision) != answer.serving:
+        if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.serving:
             raise ProtocolError(f"the weights are not those with which {name} was to answer")
         if self.objects not in ((), self.inputs):
             raise ProtocolError("the objects are not the weights")

@@ -13,6 +13,7 @@ from dcnr.network.analysis import analyse
 from dcnr.network.rewrite import SERVING, rewritten
 from dcnr.network.templates import gpt
 from dcnr.protocol.messages import Ask, Sampling
+from dcnr.trust.answers import AnswerReceipt
 from tests.torch.serving.texts import text_of, weights_of
 
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
@@ -143,3 +144,24 @@ def test_tokens_that_are_drawn_again_are_the_same_up_to_a_wrong_one(sampling, gi
         assert found[2] == written
         last = 12 if wrong is None else wrong + 1
         assert (len(found[1]), found[1][: last - given]) == (12 - given, written[given:last])
+
+
+@pytest.mark.parametrize("sampling", [Sampling(temperature=0), Sampling(seed=3), Sampling(seed=3, top_k=5)])
+def test_min_tokens_suppresses_stop_tokens_also_after_a_failover_and_in_an_audit(sampling):
+    free = tokens(answers(engine(), [replace(ASK, sampling=sampling)])[0])
+    ask = replace(ASK, sampling=sampling, stop=(free[0], free[2], -1, 5000), min_tokens=8)
+    found = tokens(answers(engine(), [ask])[0])
+    assert len(found) > 8
+    assert not set(found[:8]) & set(ask.stop)
+    assert tokens(answers(engine(), [replace(ask, prompt=(*ask.prompt, *found[:3]), given=3)])[0]) == found[3:]
+    receipt = AnswerReceipt.from_bytes(AnswerReceipt.of(ask, "peer", "class", 90, found).to_bytes())
+    auditor, again = engine(), []
+    auditor.ask(0, receipt.question, again=len(found))
+    while auditor.ready:
+        again += tokens(part for _, part in step(auditor))
+    assert again == found
+
+
+def test_to_suppress_every_token_harms_nobody():
+    (found,) = answers(engine(), [replace(ASK, stop=tuple(range(90)), min_tokens=5)])
+    assert found[-1].finish == "stop"

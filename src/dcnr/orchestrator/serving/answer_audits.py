@@ -137,6 +137,7 @@ class AnswerAudits:
             definition=weights.definition,
             rewrites=weights.owner.record.rewrites,
             precision=weights.precision,
+            source=weights.owner.id,
             states={vnode: state.sha256 for vnode, state in states.items()},
         )
         size_bytes = sum(state.size_bytes for state in states.values())

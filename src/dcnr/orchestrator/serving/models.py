@@ -46,7 +46,7 @@ class ServedModels:
         self._effects = effects
         self._followed: dict[tuple[str, str], _Followed] = {}
         self._served: dict[str, Served] = {}
-        """By id. Several names may mean the same weights."""
+        """By id. Several names may mean the same release or checkpoint."""
         self._looking = False
         """Whether the next regular look is due soon."""
         self._coming: set[int] = set()
@@ -194,6 +194,7 @@ class ServedModels:
 
     def _replica(self, served: Served, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
+        offered = [self._effects.nodes[host].capabilities.features for host in replica.hosts]
         return m.Replica(
             serving=replica.serving,
             peer=peer,
@@ -207,6 +208,7 @@ class ServedModels:
             waiting=0 if state is None else state.waiting,
             latency_s=node.latency_s,
             audited=not trusts(self._effects, node),
+            features=tuple(name for name in offered[0] if all(name in features for features in offered)),
         )
 
 

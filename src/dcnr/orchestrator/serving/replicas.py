@@ -46,9 +46,9 @@ class Weights:
 
     @cached_property
     def id(self) -> str:
-        """Digest of everything that decides about the answers."""
+        """Digest of everything that decides about the answers. Releases with equal weights can differ in tokenizer and chat template."""
         states = {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
-        return served_id(self.owner.written.id, self.owner.record.rewrites, states, self.precision)
+        return served_id(self.owner.written.id, self.owner.record.rewrites, states, self.precision, self.owner.id)
 
     @cached_property
     def definition(self) -> bytes:

@@ -1738,7 +1738,7 @@ class Sampling(_message.Message):
     def __init__(self, temperature: _Optional[float] = ..., top_k: _Optional[int] = ..., top_p: _Optional[float] = ..., min_p: _Optional[float] = ..., repetition_penalty: _Optional[float] = ..., presence_penalty: _Optional[float] = ..., frequency_penalty: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
 
 class Ask(_message.Message):
-    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs")
+    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
@@ -1748,6 +1748,7 @@ class Ask(_message.Message):
     STOP_FIELD_NUMBER: _ClassVar[int]
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     PROMPT_LOGPROBS_FIELD_NUMBER: _ClassVar[int]
+    MIN_TOKENS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
@@ -1757,7 +1758,8 @@ class Ask(_message.Message):
     stop: _containers.RepeatedScalarFieldContainer[int]
     logprobs: int
     prompt_logprobs: bool
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ...) -> None: ...
+    min_tokens: int
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ...) -> None: ...
 
 class TokenLogprobs(_message.Message):
     __slots__ = ("token", "logprob", "top_tokens", "top_logprobs")
@@ -1824,7 +1826,7 @@ class FollowReplicas(_message.Message):
     def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -1837,6 +1839,7 @@ class Replica(_message.Message):
     WAITING_FIELD_NUMBER: _ClassVar[int]
     LATENCY_S_FIELD_NUMBER: _ClassVar[int]
     AUDITED_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -1849,7 +1852,8 @@ class Replica(_message.Message):
     waiting: int
     latency_s: float
     audited: bool
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ...) -> None: ...
+    features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted")

@@ -26,6 +26,8 @@ class Question:
     prompt: Sequence[int] = ()
     """The text before it, as far as penalties need it."""
     answer: Sequence[int] = ()
+    suppressed: Sequence[int] = ()
+    """Tokens that must not be drawn."""
 
 
 Chosen = tuple[int, TokenLogprobs | None]
@@ -58,4 +60,4 @@ def choose(logits: Tensor, questions: Sequence[Question], vocabulary: int) -> li
 
 def _sampler(question: Question) -> Sampler:
     settings = {name: getattr(question.sampling, name) for name in _SETTINGS}
-    return Sampler(**settings, prompt=question.prompt, answer=question.answer)
+    return Sampler(**settings, prompt=question.prompt, answer=question.answer, suppressed=question.suppressed)

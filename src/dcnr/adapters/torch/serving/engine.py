@@ -126,6 +126,7 @@ class Engine:
             sampling=sampling,
             prompt=text[:begin] if penalised else (),
             answer=text[begin:position] if penalised else (),
+            suppressed=ask.stop if position - begin < ask.min_tokens else (),
         )
 
     def finish(self, chosen: Sequence[Chosen]) -> list[tuple[int, Answered]]:

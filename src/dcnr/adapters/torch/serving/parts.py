@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -23,7 +24,14 @@ _LENGTH = 8
 
 def pack_work(group: int, work: Work, values: Mapping[Value, Tensor]) -> bytes:
     """``group``: of answers. Each has one step on its way."""
-    head = {"group": group, "work": asdict(work), "values": [[*key, *value.shape] for key, value in values.items()]}
+    head: dict[str, Any] = {
+        "group": group,
+        "work": asdict(work),
+        "values": [[*key, *value.shape] for key, value in values.items()],
+    }
+    for question in head["work"]["questions"]:
+        if not question["suppressed"]:  # Version 0.2.0 does not know the field.
+            del question["suppressed"]
     text = json.dumps(head, separators=(",", ":")).encode()
     return b"".join(
         (len(text).to_bytes(_LENGTH, "little"), text, *(view(value.contiguous()) for value in values.values()))

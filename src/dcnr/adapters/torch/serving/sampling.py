@@ -26,7 +26,8 @@ class Sampler:
     ``temperature`` 0 = always the most probable token. Then the steps are, in this order: penalties; the ``top_k`` most probable (0 = all); the
     smallest set of tokens with a share of ``top_p`` (Holtzman et al., 2020); those at least ``min_p`` times as probable as the first one.
     ``repetition_penalty`` divides the positive logits of tokens in the text and multiplies the negative ones (Keskar et al., 2019). The others
-    are subtracted for tokens in the answer: ``presence_penalty`` once, ``frequency_penalty`` for each time.
+    are subtracted for tokens in the answer: ``presence_penalty`` once, ``frequency_penalty`` for each time. ``suppressed`` tokens are
+    never drawn, unless there are no others.
     """
 
     def __init__(
@@ -42,11 +43,13 @@ class Sampler:
         seed: int = 0,
         prompt: Sequence[int] = (),
         answer: Sequence[int] = (),
+        suppressed: Sequence[int] = (),
     ) -> None:
         self.temperature, self.top_k, self.top_p, self.min_p = temperature, top_k, top_p, min_p
         self.seed = seed
         self._repetition, self._presence, self._frequency = repetition_penalty, presence_penalty, frequency_penalty
-        self.penalised = repetition_penalty != 1.0 or presence_penalty != 0.0 or frequency_penalty != 0.0
+        self._suppressed = set(suppressed)
+        self.penalised = bool(repetition_penalty != 1.0 or presence_penalty or frequency_penalty or suppressed)
         self._text, self._answer = set(prompt), Counter(answer)
         self._text |= set(answer)
 
@@ -67,6 +70,9 @@ class Sampler:
             counts = {token: count for token, count in self._answer.items() if token < len(logits)}
             less = torch.tensor([self._presence + self._frequency * count for count in counts.values()])
             logits[torch.tensor(list(counts))] -= less
+        suppressed = [token for token in self._suppressed if 0 <= token < len(logits)]
+        if 0 < len(suppressed) < len(logits):
+            logits[suppressed] = -torch.inf
         return logits
 
 
