@@ -101,9 +101,7 @@ def gateway(
         ),
     ] = "",
     allow_origin: AllowOriginOption = "",
-    serve_precision: Annotated[
-        str, typer.Option(help="Of the weights: fp16, where its kernels are exact, or float32, which is slower.")
-    ] = "fp16",
+    serve_precision: Annotated[str, typer.Option(help="Of the weights: fp16, or float32, which is slower.")] = "fp16",
     home: Annotated[
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from dcnr.adapters.torch.serving import decoder
+from dcnr.adapters.torch.serving import decoder, kernels
 from dcnr.adapters.torch.serving.decoder import Decoder
 from dcnr.adapters.torch.serving.serving_class import Kernels, find_kernels
 from dcnr.ids import VNodeId
@@ -109,14 +109,33 @@ def test_logits_are_those_of_training(name):
 
 
 def test_machines_without_fitting_kernels_compute_rows_one_by_one(monkeypatch):
-    kernels = Kernels(precision="float32", alone=True, padded=False, serving_class="")
-    monkeypatch.setattr(decoder, "find_kernels", lambda _precision: kernels)
+    found = Kernels(precision="float32", alone=True, padded=False, serving_class="")
+    monkeypatch.setattr(decoder, "find_kernels", lambda _precision: found)
     network, weights, text, expected = _model("llama")
     slow = Decoder(network, weights, slots=2)
     (whole,) = slow.step(_rows(text, 0, 70) + _rows(text, 0, 3, slot=1))
     torch.testing.assert_close(whole[:70], expected[:70], rtol=2e-4, atol=2e-4)
     slow.free(0)
     assert torch.equal(torch.cat([slow.step(_rows(text, place, 1))[0] for place in range(70)]), whole[:70])
+
+
+@pytest.mark.filterwarnings("ignore:.*qnnpack")
+def test_without_fbgemm_weights_stay_in_the_precision_that_memory_was_planned_for(monkeypatch):
+    with monkeypatch.context() as arm:
+        arm.setattr(torch.backends.quantized, "engine", "qnnpack")
+        found = find_kernels.__wrapped__("fp16")
+    assert (found.precision, found.tiled) == ("fp16", True)
+    monkeypatch.setattr(decoder, "find_kernels", lambda _precision: found)
+    monkeypatch.setattr(kernels, "_TILE", 2048)
+    held, tiled = [], kernels._tiled
+    monkeypatch.setattr(kernels, "_tiled", lambda *given: held.extend(given[1]) or tiled(*given))
+    network, weights, text, expected = _model("gpt")
+    model = Decoder(network, weights, slots=2)
+    assert {tile.dtype for tile in held} == {torch.float16}
+    (whole,) = model.step(_rows(text, 0, 70) + _rows(text, 0, 3, slot=1))
+    torch.testing.assert_close(whole[:70], expected[:70], rtol=2e-2, atol=2e-2)
+    model.free(0)
+    assert torch.equal(torch.cat([model.step(_rows(text, place, 1))[0] for place in range(70)]), whole[:70])
 
 
 def test_the_serving_class_follows_from_what_kernels_compute():

@@ -51,7 +51,7 @@ class Compiler:
         return self.kernels.precision == "fp16"
 
     def product(self, weight: Tensor, bias: Tensor | None) -> Function:
-        return linear(weight, bias, half=self.half, alone=self.kernels.alone)
+        return linear(weight, bias, half=self.half, alone=self.kernels.alone, tiled=self.kernels.tiled)
 
     def call(self, vnode: VNodeId) -> Callable[..., Tensor]:
         info = self.network.vnodes[vnode]

@@ -13,7 +13,7 @@ choose their code by the number of rows, and each code rounds differently. What 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import torch
@@ -32,6 +32,9 @@ _VECTOR: Final = 32
 ALONE: Final = 16384
 """A tensor of so many elements is computed by one thread."""
 
+_TILE: Final = 1 << 19
+"""Weights that are converted from fp16 at a time: as float32, they stay in the CPU's cache."""
+
 _half: Any = torch.ops.quantized
 _float: Any = torch.ops.mkldnn
 
@@ -41,27 +44,38 @@ def rows(count: int, padded: bool) -> int:
     return count + (0, 2, 1, 0, 0, 0)[count % 6] if padded else count
 
 
-def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool) -> Function:
+def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool, tiled: bool = False) -> Function:
     """``x @ weight.T + bias`` for float32 rows [n, k], with weights in fp16 if ``half`` and none is too large for it.
 
-    ``alone``: each row by itself, for machines on which no kernel keeps rows apart.
+    ``alone``: each row by itself, for machines on which no kernel keeps rows apart. ``tiled``: for machines without fbgemm, such as ARM;
+    fp16 weights are converted for the float32 kernel, tile by tile.
     """
     weight = weight.float().contiguous()
     bias = None if bias is None else bias.float()
-    if alone:
-        return lambda x: torch.cat([functional.linear(row, weight, bias) for row in torch.split(x, 1)])
-    if half and float(weight.abs().max()) <= HALF_MOST:
-        packed = _half.linear_prepack_fp16(weight, bias)
-        product = _half.linear_dynamic_fp16
-        return lambda x: product(x, packed)
-    pointwise = _float._linear_pointwise
+    product = _by_rows if alone else _by_batch
+    if not half or float(weight.abs().max()) > HALF_MOST:
+        return lambda x: product(x, weight, bias)
+    if not tiled:
+        packed, fbgemm = _half.linear_prepack_fp16(weight, bias), _half.linear_dynamic_fp16
+        return lambda x: fbgemm(x, packed)
+    count = max(_VECTOR, _TILE // weight.shape[1] // _VECTOR * _VECTOR)
+    return _tiled(product, weight.half().split(count), None if bias is None else bias.split(count))
 
-    def whole(x: Tensor) -> Tensor:
-        # A single row would have another result.
-        found: Tensor = pointwise(x if len(x) > 1 else x.expand(2, -1).contiguous(), weight, bias, "none", [], "")
-        return found[: len(x)]
 
-    return whole
+def _tiled(product: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor] | None) -> Function:
+    pairs = list(zip(tiles, biases or [None] * len(tiles), strict=True))
+    return lambda x: torch.cat([product(x, tile.float(), bias) for tile, bias in pairs], dim=1)
+
+
+def _by_rows(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+    return torch.cat([functional.linear(row, weight, bias) for row in torch.split(x, 1)])
+
+
+def _by_batch(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+    # A single row would have another result.
+    padded = x if len(x) > 1 else x.expand(2, -1).contiguous()
+    found: Tensor = _float._linear_pointwise(padded, weight, bias, "none", [], "")
+    return found[: len(x)]
 
 
 def elementwise(function: Function) -> Function:

@@ -24,7 +24,7 @@ _REVISION: Final = 1
 class Kernels:
     """``precision``: one of :data:`PRECISIONS`. ``alone``: libraries give a row other bits beside other rows, so each is computed by itself.
 
-    ``padded``: for :func:`~dcnr.adapters.torch.serving.kernels.rows`.
+    ``padded``: for :func:`~dcnr.adapters.torch.serving.kernels.rows`. ``tiled``: for :func:`~dcnr.adapters.torch.serving.kernels.linear`.
 
     The number of threads is part of the class: it changes how long sums are divided. Processes with the same ``serving_class`` give the same tokens for the same request.
     """
@@ -33,22 +33,26 @@ class Kernels:
     alone: bool
     padded: bool
     serving_class: str
+    tiled: bool = False
 
 
 @functools.cache
 def find_kernels(precision: str) -> Kernels:
-    """The kernels for a precision, or for float32 where this machine has none. It takes a tenth of a second, once."""
+    """The fastest kernels for a precision whose rows do not depend on each other. It takes a tenth of a second, once.
+
+    Weights have this precision on every machine, because memory is planned for it."""
     assert precision in PRECISIONS
-    half = (("fp16", False), ("fp16", True)) if precision == "fp16" else ()
-    for chosen, padded in (*half, ("float32", True)):
+    half = precision == "fp16"
+    for padded, tiled in ((False, False), (True, False), (True, True)) if half else ((True, False),):
         try:
-            if _exact(chosen == "fp16", padded):
-                found = _digest(chosen, alone=False)
-                return Kernels(precision=chosen, alone=False, padded=padded, serving_class=found)
+            if _exact(half, padded, tiled):
+                found = _digest(precision, alone=False, tiled=tiled)
+                return Kernels(precision=precision, alone=False, padded=padded, tiled=tiled, serving_class=found)
         except (RuntimeError, AttributeError):
             # Torch was built without the library.
             continue
-    return Kernels(precision="float32", alone=True, padded=False, serving_class=_digest("float32", alone=True))
+    found = _digest(precision, alone=True, tiled=half)
+    return Kernels(precision=precision, alone=True, padded=False, tiled=half, serving_class=found)
 
 
 def _fixed(*shape: int) -> Tensor:
@@ -64,11 +68,11 @@ def _same(function: Callable[[Tensor], Tensor], x: Tensor, counts: tuple[int, ..
     return all(torch.equal(result, found[0][..., :1, :].expand_as(result)) for result in found)
 
 
-def _exact(half: bool, padded: bool) -> bool:
+def _exact(half: bool, padded: bool, tiled: bool) -> bool:
     with torch.inference_mode():
         counts = tuple(rows(count, padded) for count in (1, 2, 4, 5, 7, 8, 16, 33, 130))
         for shape in ((520, 768), (128, 3072)):
-            product = linear(_fixed(*shape), None, half=half, alone=False)
+            product = linear(_fixed(*shape), None, half=half, alone=False, tiled=tiled)
             if not _same(product, _fixed(1, shape[1]), counts):
                 return False
         counts = (QUERY_ROWS, 2 * QUERY_ROWS, 5 * QUERY_ROWS, QUERY_ROWS_MOST)
@@ -78,19 +82,19 @@ def _exact(half: bool, padded: bool) -> bool:
         )
 
 
-def _digest(precision: str, *, alone: bool) -> str:
-    settings = f"{_REVISION} {precision} {alone} {torch.get_num_threads()}"
+def _digest(precision: str, *, alone: bool, tiled: bool) -> str:
+    settings = f"{_REVISION} {precision} {alone} {torch.get_num_threads()}" + " tiled" * tiled
     digest = hashlib.sha256(settings.encode())
     with torch.inference_mode():
-        for result in _results(precision == "fp16", alone):
+        for result in _results(precision == "fp16", alone, tiled):
             digest.update(result.contiguous().numpy().tobytes())
     return digest.hexdigest()[:12]
 
 
-def _results(half: bool, alone: bool) -> Iterator[Tensor]:
+def _results(half: bool, alone: bool, tiled: bool) -> Iterator[Tensor]:
     """What the calls of a decoder give for fixed inputs."""
     x = _fixed(6, 768)
-    yield linear(_fixed(520, 768), _fixed(520), half=half, alone=alone)(x)
+    yield linear(_fixed(520, 768), _fixed(520), half=half, alone=alone, tiled=tiled)(x)
     queries = x.view(6, 12, 64).transpose(0, 1)
     yield (shares := torch.softmax(queries @ _fixed(12, 64, 192) * 9, -1))
     yield torch.bmm(shares, _fixed(12, 192, 64))
