@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from dcnr.cli.show.output import FOLDED_MOST, duration, number, print_table, size
+from dcnr.cli.show.output import FOLDED_MOST, duration, number, print_json, print_table, say, say_generated, size, warn
 
 
 @pytest.mark.parametrize(
@@ -93,3 +95,15 @@ def test_further_columns_are_details(capsys: pytest.CaptureFixture[str], monkeyp
     monkeypatch.setattr("dcnr.cli.show.output.Verbose.on", True)
     print_table(("id", "class"), [("a", "b")], brief=1)
     assert capsys.readouterr().out == "id  class\na   b\n"
+
+
+def test_foreign_text_cannot_control_the_terminal(capsys) -> None:
+    foreign = "a\x1b]0;title\x07\r\x9b2J\x7f\tü\nb"
+    say(foreign)
+    warn(foreign)
+    assert capsys.readouterr() == ("a\\u001b]0;title\\u0007\\u000d\\u009b2J\\u007f\tü\nb\n",) * 2
+    say_generated(foreign)
+    assert capsys.readouterr().out == "a]0;title2J\tü\nb"
+    print_json({foreign: foreign})
+    printed = capsys.readouterr().out
+    assert (printed.rstrip("\n").isprintable(), json.loads(printed)) == (True, {foreign: foreign})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -10,7 +9,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
-from dcnr.cli.show.output import command, print_json, warn
+from dcnr.cli.show.output import command, print_json, say_generated, warn
 from dcnr.config import LIMITS
 from dcnr.protocol.answering import RANGES
 
@@ -70,11 +69,10 @@ def generate(
             return
         warn(shown)
         # Print the prompt with the first piece, so that a refused prompt is not printed.
-        sys.stdout.write(prompt + next(pieces, ""))
+        say_generated(prompt + next(pieces, ""))
         for piece in pieces:
-            sys.stdout.write(piece)
-            sys.stdout.flush()
-        sys.stdout.write("\n")
+            say_generated(piece)
+        say_generated("\n")
 
 
 def _said(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:

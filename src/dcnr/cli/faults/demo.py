@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.gateway import has_packages
-from dcnr.cli.show.output import EXIT_FAILURE, command, print_table, say
+from dcnr.cli.show.output import EXIT_FAILURE, command, print_table, say, say_generated
 
 if TYPE_CHECKING:
     from dcnr.cli.faults.story import Facts
@@ -125,12 +124,11 @@ def generate_text(net: Client, run: Run, facts: Facts) -> None:
     if facts.text_early:
         say(f"text with the first checkpoint: {(PROMPT + facts.text_early)!r}")
     say("text from the model, with the last checkpoint:")
-    sys.stdout.write(f"  {PROMPT}")
+    say_generated(f"  {PROMPT}")
     for piece in net.generate(run.id, PROMPT, 2 * SAMPLE_TOKENS, TEMPERATURE, TOP_P, 1):
         facts.text += piece
-        sys.stdout.write(piece.replace("\n", "\n  "))
-        sys.stdout.flush()
-    sys.stdout.write("\n")
+        say_generated(piece.replace("\n", "\n  "))
+    say("")
 
 
 def verify(address: str, facts: Facts) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import out, say, size
 from dcnr.client.description import Meter
+from dcnr.runtime.terminal import escape_controls
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -82,7 +83,7 @@ class Screen:
         if self._live is None:
             say(text)
         else:
-            self._live.console.print(text, style=style, markup=False, highlight=False)
+            self._live.console.print(escape_controls(text), style=style, markup=False, highlight=False)
 
     def stepped(self) -> None:
         """Called after each step. The live display updates itself; plain output gets about twenty lines in total."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import re
 import sys
 import time
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
@@ -17,11 +16,10 @@ from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
 from dcnr.membership.names import invented
 from dcnr.protocol.answering import LENGTH
+from dcnr.runtime.terminal import strip_controls
 
 STOPPED = "stopped"
 """Why an answer ended, beside those of :mod:`dcnr.protocol.answering`: the person has stopped it."""
-_CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-"""Characters that would move the cursor or change the terminal, if a model wrote them."""
 
 
 class Terminal:
@@ -112,7 +110,7 @@ class _Shown:
             self._tokens += part.tokens
         self.finish = part.finish
         self._strangers |= part.strangers
-        self._text += _CONTROL.sub("", part.text)
+        self._text += strip_controls(part.text)
         # Many answers begin or end with space, which only separates them from other messages in the prompt.
         visible = self._text.strip()
         if len(visible) > self._written:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec
 import typer
 
 from dcnr.errors import DCNRError, UsageError
+from dcnr.runtime.terminal import escape_controls, strip_controls
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -49,15 +50,21 @@ def out() -> Console:
 
 
 def say(line: str) -> None:
-    """One line on standard output, unstyled, never wrapped."""
-    sys.stdout.write(line + "\n")
+    """One line on standard output, unstyled, never wrapped, and with control characters escaped."""
+    sys.stdout.write(escape_controls(line) + "\n")
     sys.stdout.flush()
 
 
 def warn(line: str) -> None:
-    """One line on standard error."""
-    sys.stderr.write(line + "\n")
+    """The same as :func:`say` on standard error."""
+    sys.stderr.write(escape_controls(line) + "\n")
     sys.stderr.flush()
+
+
+def say_generated(text: str) -> None:
+    """The next piece of a model's text on standard output, without control characters."""
+    sys.stdout.write(strip_controls(text))
+    sys.stdout.flush()
 
 
 def print_json(value: Any) -> None:
