@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import every_network, state_folder, up_note
-from dcnr.cli.gateway import KEYS, is_local, offers, open_keys
+from dcnr.cli.gateway import KEYS, AllowOriginOption, is_local, offers, open_keys, parse_origins
 from dcnr.cli.options import ORCHESTRATOR, MirrorOption, PortableOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.parsing import PORT_MOST, parse_hosts, parse_listen, parse_memory, parse_ports
 from dcnr.cli.show.output import command, say, warn
@@ -115,6 +115,7 @@ def up(
             help="Also serve a live page and OpenAI's API at HOST:PORT, as `dcnr gateway` does. Without ADDR: 127.0.0.1:8000.",
         ),
     ] = None,
+    allow_origin: AllowOriginOption = "",
 ) -> None:
     """Run a local network in child processes until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
@@ -149,6 +150,9 @@ def up(
     if http is not None:
         http = parse_listen(http, "--http")
         gateway = ("--listen", http, *([] if is_local(http) else ["--api-key-file", str(gateway_keys)]))
+        gateway += ("--allow-origin", ",".join(parse_origins(allow_origin))) if allow_origin else ()
+    elif allow_origin:
+        raise UsageError("--allow-origin needs --http")
     local = LocalNetwork(
         folder,
         pnodes,
