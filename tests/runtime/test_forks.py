@@ -24,7 +24,7 @@ import json, os, signal, sys
 def main():
     match sys.argv[1:]:
         case ["show", name]:
-            print(json.dumps([os.environ.get(name), os.getcwd(), sys.path[0], os.getpgid(0) == os.getpid(), sys.orig_argv[1:]]), flush=True)
+            print(json.dumps([os.environ.get(name), os.getcwd(), os.getcwd() in sys.path or '' in sys.path, os.getpgid(0) == os.getpid(), sys.orig_argv[1:]]), flush=True)
             print("to the log", file=sys.stderr)
         case ["end", code]:
             sys.exit(int(code))
@@ -72,12 +72,12 @@ def end(process: Process) -> int:
     return process.wait(20)
 
 
-def test_a_forked_process_is_like_a_program(servers: ForkServers, folder: Path, monkeypatch) -> None:
-    monkeypatch.chdir(folder)
-    here = str(folder.resolve())
+def test_a_forked_process_is_like_a_program(servers: ForkServers, folder: Path, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    here = str(tmp_path.resolve())
     process = start(servers, folder, "show", "DCNR_WORD", DCNR_WORD="grün")
     shown = json.loads(process.stdout.readline())
-    assert shown == ["grün", here, here, True, ["-m", "forked_in_a_test", "show", "DCNR_WORD"]]
+    assert shown == ["grün", here, False, True, ["-P", "-m", "forked_in_a_test", "show", "DCNR_WORD"]]
     assert end(process) == 0
     assert process.poll() == process.returncode == 0
     assert (folder / "log").read_text() == "to the log\n"
@@ -162,5 +162,5 @@ def test_a_deleted_folder_is_no_hindrance(servers: ForkServers, folder: Path, tm
 def test_a_system_that_cannot_fork_starts_programs(servers: ForkServers, folder: Path, monkeypatch) -> None:
     monkeypatch.setattr("dcnr.runtime.forks.can_fork", lambda: False)
     process = start(servers, folder, "end", "3")
-    assert process.args[:3] == [sys.executable, "-m", "forked_in_a_test"]
+    assert process.args[:4] == [sys.executable, "-P", "-m", "forked_in_a_test"]
     assert end(process) == 3

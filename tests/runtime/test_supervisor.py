@@ -224,7 +224,7 @@ def test_orchestrators_share_a_store_and_keep_their_addresses(tmp_path: Path) ->
         assert net.address == f"{first.address},{second.address}"
         assert first.address != second.address
         assert first.peer != second.peer
-        assert psutil.Process(net.pids[0]).cmdline()[4:6] == ["--bootstrap", net.address]
+        assert psutil.Process(net.pids[0]).cmdline()[5:7] == ["--bootstrap", net.address]
         assert [net.kill_orchestrator(1), second.running] == [second.pid, False]
         again = net.start_orchestrator(1)
         assert (again.peer, again.address) == (second.peer, second.address)

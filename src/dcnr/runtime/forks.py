@@ -117,7 +117,7 @@ class _Server:
         with its:
             # Its output is a socket, too: Python looks once whether it can seek in it, which no forked process can.
             process = subprocess.Popen(
-                [sys.executable, "-m", SERVER, loaded],
+                [sys.executable, "-P", "-m", SERVER, loaded],
                 stdin=its.fileno(),
                 stdout=its.fileno(),
                 stderr=subprocess.DEVNULL,  # What it cannot load, its children cannot either, and they say so.
@@ -129,7 +129,7 @@ class _Server:
     def fork(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], files: Sequence[int]
     ) -> Forked:
-        """Like ``python -m MODULE ARGUMENTS`` in a process group of its own, with ``files`` as standard input, output and error.
+        """Like ``python -P -m MODULE ARGUMENTS`` in a process group of its own, with ``files`` as standard input, output and error.
         Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
         request = {"module": module, "arguments": [*arguments], "environment": {**environment}, "folder": _folder()}
         data = json.dumps(request).encode()
@@ -200,7 +200,7 @@ class ForkServers:
     def popen(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any], loaded: str | None
     ) -> Process:
-        """Like ``python -m MODULE ARGUMENTS`` in a process group of its own, with pipes for its input and output.
+        """Like ``python -P -m MODULE ARGUMENTS`` in a process group of its own, with pipes for its input and output.
 
         ``loaded``: what the server has loaded that forks it; ``None`` = start a new program. Raises :class:`Unavailable`."""
         environment = {**environment, **_ALWAYS}
@@ -249,7 +249,7 @@ class ForkServers:
 def _program(
     module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
 ) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-m", module, *arguments]
+    command = [sys.executable, "-P", "-m", module, *arguments]
     return subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, env=environment, process_group=0
     )

@@ -43,7 +43,7 @@ def tables(rounds: int, rows: int = ROWS) -> Iterator[dict[str, Any]]:
         size = path.stat().st_size
         for _ in range(rounds):
             for reader in READERS:
-                command = [sys.executable, "-m", __name__, reader, str(path)]
+                command = [sys.executable, "-P", "-m", __name__, reader, str(path)]
                 done = subprocess.run(command, capture_output=True, text=True, check=True)
                 samples[reader].append(json.loads(done.stdout))
     against = f"pyarrow.csv.read_csv and to_numpy, {rows:,} rows of 5 columns, {size:,} bytes"

@@ -59,7 +59,7 @@ def text(rounds: int) -> Iterator[dict[str, Any]]:
                 for side, found in reversed(samples.items()):
                     if side == "network" and turn and size > ROUNDS_OF_MB:
                         continue
-                    command = [sys.executable, "-m", __name__, side, str(file), str(folder / "tokenizer.json")]
+                    command = [sys.executable, "-P", "-m", __name__, side, str(file), str(folder / "tokenizer.json")]
                     done = subprocess.run(command, stdout=subprocess.PIPE, check=True)
                     found.append(json.loads(done.stdout))
             yield from figures(size, samples)

@@ -36,7 +36,10 @@ def measure(rounds: int) -> list[dict[str, Any]]:
         processes = {
             kernels: running.enter_context(
                 subprocess.Popen(
-                    [sys.executable, "-m", __name__, kernels], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+                    [sys.executable, "-P", "-m", __name__, kernels],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
                 )
             )
             for kernels in KERNELS

@@ -91,7 +91,7 @@ def _throughputs(rounds: int) -> list[tuple[float, float]]:
     """Bytes per second of a link and of the bare stream, in turns."""
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
         _found(Path(name))
-        command = [sys.executable, "-m", __name__, name]
+        command = [sys.executable, "-P", "-m", __name__, name]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as far:
             assert far.stdin is not None
             assert far.stdout is not None

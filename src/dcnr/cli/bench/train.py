@@ -317,7 +317,7 @@ class Child:
 def child(module: str, arguments: Sequence[object], threads: int) -> Iterator[Child]:
     """Run a module of this package; the process ends with the block."""
     process = subprocess.Popen(
-        [sys.executable, "-m", module, *(str(argument) for argument in arguments)],
+        [sys.executable, "-P", "-m", module, *(str(argument) for argument in arguments)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

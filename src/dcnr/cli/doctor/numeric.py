@@ -22,7 +22,10 @@ _CPU_KEYS = ("vendor_id", "cpu family", "model", "model name")
 def measure() -> dict[str, Any]:
     """The CPU, its portable numeric class, and a sha256 for each kernel. Raises :class:`ComputeError`."""
     done = subprocess.run(
-        [sys.executable, "-m", __name__], env=os.environ | variables(1, portable=True), capture_output=True, text=True
+        [sys.executable, "-P", "-m", __name__],
+        env=os.environ | variables(1, portable=True),
+        capture_output=True,
+        text=True,
     )
     if done.returncode != 0:
         last = done.stderr.strip().splitlines()[-1:]

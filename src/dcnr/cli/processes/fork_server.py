@@ -81,9 +81,8 @@ def main() -> None:
     os.environ.update(request.environment | made)
     if request.folder:
         os.chdir(request.folder)
-    sys.path[0] = request.folder
     sys.argv = [request.module, *request.arguments]
-    sys.orig_argv = [sys.executable, "-m", *sys.argv]
+    sys.orig_argv = [sys.executable, "-P", "-m", *sys.argv]
     setproctitle(" ".join(sys.orig_argv))
     sys.exit(importlib.import_module(request.module).main())
 
