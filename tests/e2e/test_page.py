@@ -54,7 +54,7 @@ async def test_the_demo_shows_its_kill_and_its_model_answers():
         killed = (await says(r"SIGKILL to PNode \d"))[-1]
         demo.send_signal(signal.SIGSTOP)  # Its network goes on, and stays when the session has finished.
         await page.goto(address)
-        await shows(page, f"PNode-{killed} dropped out", "Its parts of the model went to others", "Nothing was lost.")
+        await shows(page, f"PNode-{killed} dropped out", "Its VNodes went to others", "Nothing was lost.")
         await shows(page, "1.97 million parameters", "dataset python", "of the work", "Step 32 of 32")
         await page.get_by_label("Begin a text").fill("def ")
         await page.keyboard.press("Enter")

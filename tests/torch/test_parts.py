@@ -128,7 +128,7 @@ def test_an_earlier_process_of_the_leader_cannot_touch_the_next_part():
     session = Session(mlp(), SMALL, mlp_rows())
     earlier = group(session, (1,))
     later = group(session, (1,), machines=earlier.machines)
-    with pytest.raises(ComputeError, match="given up its part"):
+    with pytest.raises(ComputeError, match="given up its VNodes"):
         earlier.compute(1, 0)
     earlier.run(t.Close())
     assert later.compute(1, 0).finite

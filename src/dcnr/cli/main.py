@@ -51,7 +51,8 @@ from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, command
 app = typer.Typer(
     name="dcnr",
     cls=layers.Root,
-    help="Train and serve one model together, on machines that may fail at any moment. Start with `dcnr demo`.",
+    help="Train and serve one model together, on machines that may fail at any moment. Start with `dcnr demo`.\n\n"
+    "A model is a graph of VNodes, such as linear layers. Each machine runs a PNode, which hosts some of them.",
     epilog="Every option can also be set by a variable: DCNR_TRAIN_LR=1e-3 is `dcnr train --lr 1e-3`.",
     no_args_is_help=True,
     add_completion=False,

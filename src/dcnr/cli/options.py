@@ -73,7 +73,7 @@ RedundancyOption = Annotated[
         "--redundancy",
         min=1,
         max=2,
-        help="PNodes that compute each part; with 2, their results must be equal. Only in a community.",
+        help="PNodes that compute each pipeline stage; with 2, their results must be equal. Only in a community.",
     ),
 ]
 

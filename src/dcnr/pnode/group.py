@@ -65,7 +65,7 @@ class Group:
         if not self.members:
             return "near machines can hold the model as a group (dcnr join --lead)"
         lent = sum(member.memory_bytes for member in self.members)
-        return f"its parts do not fit with the {mb(lent)} of the members of this group either"
+        return f"its VNodes do not fit with the {mb(lent)} of the members of this group either"
 
 
 def _need(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:

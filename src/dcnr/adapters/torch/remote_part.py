@@ -86,13 +86,13 @@ class LentPart:
             return _packed(None)
         held = self._held
         if held is None or held[0] != id:
-            raise ComputeError(f"{t.MEMBER_LOST}: it has given up its part")
+            raise ComputeError(f"{t.MEMBER_LOST}: it has given up its VNodes")
         if method == "close":
             del held
             self.close()
             return _packed(None)
         if method not in _METHODS:
-            raise ComputeError(f"a part of a model has no method {method!r}")
+            raise ComputeError(f"a pipeline stage has no method {method!r}")
         return _packed(getattr(held[1], method)(*arguments))
 
     def _open(self, id: str, task: t.Open, address: str) -> None:
@@ -110,7 +110,7 @@ class LentPart:
             held[1].stop(None)
             del held
             environment.return_freed_memory()
-            self._tell("this machine has given up its part of the model")
+            self._tell("this machine has given up its VNodes")
 
 
 def _no_tensor(ref: object) -> memoryview:

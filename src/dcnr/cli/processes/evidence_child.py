@@ -169,9 +169,9 @@ class Rerun:
 
 
 def differences(claimed: Account, computed: Account, network: Network) -> list[str]:
-    """What of a PNode's results is wrong, in words. Raises :class:`ComputeError` if they are of different parts of the network."""
+    """What of a PNode's results is wrong, in words. Raises :class:`ComputeError` if they are of different VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
-        raise ComputeError("the evidence names another part of the model than the PNode has signed")
+        raise ComputeError("the evidence names other VNodes than the PNode has signed")
     found = [f"the weights of VNode {v}" for v, sha256 in computed.after.items() if claimed.after.get(v) != sha256]
     found += [
         f"the norm of the gradient of VNode {v}" for v, s in computed.squares.items() if claimed.squares.get(v) != s

@@ -46,8 +46,8 @@ class _Incident:
 
     def sentences(self, names: Names) -> Iterator[str]:
         if self.moved:
-            parts = " and ".join(f"{count} to {names.of(peer[:12])}" for peer, count in self.moved.most_common())
-            yield f"Its parts of the model went to others: {parts}."
+            targets = " and ".join(f"{count} to {names.of(peer[:12])}" for peer, count in self.moved.most_common())
+            yield f"Its VNodes went to others: {targets}."
         yield names.in_text(self.outcome) or "Its work is being given to other machines."
 
 

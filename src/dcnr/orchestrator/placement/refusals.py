@@ -70,7 +70,7 @@ def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candida
             f"{largest.vnodes[0]} and the VNodes that must be with it need {mb(largest.alone_bytes)}, the largest PNode has "
             f"{mb(room)} free: {mb(largest.alone_bytes - room)} are missing there"
         )
-    return f"the model needs {mb(need)}, but its parts do not fit into the {mb(have)} that the PNodes have free"
+    return f"the model needs {mb(need)}, but its VNodes do not fit into the {mb(have)} that the PNodes have free"
 
 
 def spared(problem: Problem) -> str:

@@ -42,6 +42,7 @@ function Machine({ state, broken, restarting, onOffered }) {
         <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>${state.paused ? "Go on" : "Pause"}</button>
       </div>
       <p role="status">${!fixed && (state.paused ? paused : html`${sentence(state.doing)} <span class="muted">Since ${moment(state.doing_unix_s)}.</span>`)}</p>
+      ${!fixed && !state.paused && state.doing.includes("VNode") && html`<p class="muted">A VNode is one node of the model's graph, such as a linear layer.</p>`}
       <${Facts} large rows=${[
         ["Taking part for", duration(state.unix_s - state.started_unix_s)],
         ["Processor time given", duration(state.processor_s)],

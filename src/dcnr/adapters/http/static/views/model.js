@@ -1,4 +1,4 @@
-// The model of a session, in the colours of the machines that have its parts.
+// The model of a session, in the colours of the machines that host its VNodes.
 import { html, useMemo, useState } from "../vendor/htm-preact.js";
 import { useAsked } from "../live.js";
 import { Asked, Card, Dot, Empty, Table, colour, useSome } from "../parts.js";
@@ -60,8 +60,8 @@ function Placement({ model, session, machines }) {
   const twin = (id) => machines[session.twins[id]] && `, the same on ${machines[session.twins[id]].name}`;
   return html`
     <p class="muted">
-      ${amount(sum(model.vnodes, "parameters"))} parameters in ${count(model.vnodes.length, "part")} (VNodes), ${model.precision}${!shared && `, on ${count(hosts.length, "machine")}`}.
-      ${" "}Data flows from the first to the last; the widths show how much each computes.
+      ${amount(sum(model.vnodes, "parameters"))} parameters in ${count(model.vnodes.length, "VNode")}, ${model.precision}${!shared && `, on ${count(hosts.length, "machine")}`}.
+      ${" "}A VNode is one node of the model's graph, such as a linear layer. Data flows from the first to the last; the widths show how much each computes.
       ${shared && " Shown is who updates the weights; machines that compute gradients have a copy of all of it."}
     </p>
     <div class="whole"><${Strip} vnodes=${model.vnodes} host=${host} /></div>
