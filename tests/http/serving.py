@@ -72,6 +72,7 @@ class Model:
     tokenizer = tokenizer()
     begin, end = 256, 257
     ends = (257,)
+    named = {"bos_token": BEGIN, "eos_token": END}  # noqa: RUF012
 
     async def computes(self, answers: int) -> None:
         """Wait until it computes so many."""

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.adapters.http.answers import Question, StopTexts, answer
+from dcnr.adapters.http.answers import Question, answer
 from dcnr.protocol.answering import Sampling
+from dcnr.serving.detokenizer import StopTexts
 from tests.http.serving import Model
 
 TEXTS = st.text("ab", min_size=1, max_size=4)
@@ -55,7 +56,7 @@ async def test_what_was_held_back_is_sent_at_the_end():
 async def test_a_character_is_sent_whole_or_not_at_all():
     euro = "€".encode()
     found = await parts(Model(says=b"a" + euro + euro[:2]), max_tokens=6)
-    assert [part.text for part in found] == ["a", "", "", "€", "", ""]
+    assert [part.text for part in found] == ["a", "", "", "€", "", "\ufffd"]
     assert found[-1].finish == "length"
 
 

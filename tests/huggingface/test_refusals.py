@@ -254,7 +254,11 @@ def test_names_of_files_in_another_letter_case(folder):
     (folder / "chat_template.jinja").write_text("{{ messages }}")
     wanted = read_pretrained(folder)
     weights = list(wanted.weights())
-    assert (wanted.licence, wanted.generation, wanted.chat_template) == ("mit", {"top_k": 5}, "{{ messages }}")
+    assert (wanted.licence, wanted.generation, wanted.chat_template) == (
+        "mit",
+        {"top_k": 5, "tokenizer_config": {}},
+        "{{ messages }}",
+    )
     for path in list(folder.iterdir()):
         path.rename(folder / path.name.capitalize())
     found = read_pretrained(folder)
@@ -289,7 +293,7 @@ def test_unknown_fields_are_named(folder):
 
 def test_old_configurations_have_the_defaults_for_sampling(folder):
     change(folder, temperature=0.5)
-    assert read_pretrained(folder).generation == {"temperature": 0.5}
+    assert read_pretrained(folder).generation == {"temperature": 0.5, "tokenizer_config": {}}
     (folder / "generation_config.json").write_text('{"top_k": 5}')
     assert read_pretrained(folder).generation == {"top_k": 5}
 

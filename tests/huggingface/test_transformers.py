@@ -1,15 +1,9 @@
-"""Models of the real ``transformers`` compute the same here, and what is written here computes the same there.
+"""Models of the real ``transformers`` compute the same here, and what is written here computes the same there."""
 
-This is the only file that imports it, because that takes seconds. Where it is not installed the tests are skipped, and fail where
-``REQUIRE_CLIENTS`` is set, as in ``.ci/run``.
-"""
-
-import importlib.util
 import json
 import os
 import shlex
 import sys
-import warnings
 from pathlib import Path
 
 import huggingface_hub
@@ -86,22 +80,6 @@ CASES = {
     "gemma 3, only windows": ("gemma3_text", {**SIZES, "head_dim": 8, "sliding_window": 32}),
     "starcoder2": ("starcoder2", {**SIZES, "hidden_act": "gelu"}),
 }
-
-
-@pytest.fixture(scope="module")
-def transformers():
-    if importlib.util.find_spec("transformers") is None:
-        reason = "transformers not installed: pip install -e '.[clients]'"
-        if os.environ.get("REQUIRE_CLIENTS"):
-            pytest.fail(reason)
-        pytest.skip(reason)
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        import transformers
-
-        transformers.utils.logging.disable_progress_bar()
-        transformers.utils.logging.set_verbosity_error()
-        return transformers
 
 
 @pytest.fixture(autouse=True)

@@ -165,7 +165,7 @@ def _conversation(address: str, target: str, wishes: Wishes) -> Iterator[tuple[L
     async def begin() -> Conversation:
         client = await stack.enter_async_context(connect_async(address))
         templates = await stack.enter_async_context(ChatTemplates())
-        models = await stack.enter_async_context(TextModels(client, templates))
+        models = await stack.enter_async_context(TextModels(client, templates, warn=warn))
         return Conversation(models, target, wishes)
 
     try:

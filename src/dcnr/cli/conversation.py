@@ -59,6 +59,7 @@ class Conversation:
             sampling=replace(own_sampling({**OWN, **model.generation}), **wishes.sampling),
             seed=wishes.seed,
             stop=prompt.stop,
+            begins=True,
         )
         text = ""
         try:

@@ -14,7 +14,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.data import print_understood
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.plan import as_candidate, placement_problem, unfit_reason
-from dcnr.cli.release import release_facts
+from dcnr.cli.release import release_facts, warn_of_old_import
 from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_json, say, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.config import LIMITS
@@ -130,6 +130,7 @@ def from_hub(
                 argument="name",
             )
         warn(f"{name} is there already")
+        warn_of_old_import(net, known.release)
         return known
     definition = read_definition(hub.describe(found), context=context, context_most=context_most)
     left = hub.left_bytes(found)

@@ -131,6 +131,7 @@ def show(
                 print_json(release.release_facts(known))
             else:
                 release.print_release(known)
+            release.warn_of_old_import(net, known.release)
             return
     if json:
         say(canonical_json(definition).decode())

@@ -10,11 +10,12 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, print_fields, print_json, print_table, say, size
+from dcnr.cli.show.output import command, moment, print_fields, print_json, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
 
 if TYPE_CHECKING:
-    from dcnr.session.release import ReleaseInfo
+    from dcnr.client.blocking import Client
+    from dcnr.session.release import Release, ReleaseInfo
 
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
@@ -75,8 +76,24 @@ def print_releases(releases: Iterable[ReleaseInfo]) -> None:
     )
 
 
+def warn_of_old_import(net: Client, release: Release) -> None:
+    """Say if importing the release again could correct its chat prompts."""
+    from dcnr.adapters.text import load_tokenizer
+    from dcnr.serving.special_tokens import import_advice
+    from dcnr.session.release import TOKENIZER_CONFIG
+
+    if release.chat_template and release.reads and TOKENIZER_CONFIG not in release.generation:
+        added = load_tokenizer(net.weights(release.id).tokenizer).added
+        if advice := import_advice(release.generation, added, release.chat_template):
+            warn(f"release {release.name}: {advice}")
+
+
 def print_release(info: ReleaseInfo) -> None:
+    from dcnr.session.release import TOKENIZER_CONFIG
+
     release = info.release
+    defaults = dict(release.generation)
+    named = defaults.pop(TOKENIZER_CONFIG, {})
     facts = {
         "release": info.id,
         "name": release.name,
@@ -88,7 +105,8 @@ def print_release(info: ReleaseInfo) -> None:
         "standing": _standing(info),
         "tokenizer": "" if release.tokenizer is None else f"{release.tokenizer.vocab:,} tokens",
         "chat template": "yes" if release.chat_template else "",
-        "generates with": ", ".join(f"{name} {value}" for name, value in release.generation.items()),
+        "special tokens": ", ".join(f"{name} {token}" for name, token in named.items() if isinstance(token, str)),
+        "generates with": ", ".join(f"{name} {value}" for name, value in defaults.items()),
         "sessions that began with it": ", ".join(info.used_by) or "none",
     }
     print_fields({name: value for name, value in facts.items() if value})

@@ -17,7 +17,7 @@ from dcnr.session.record import Record
 async def learned(client: Requests, name: str) -> Learned:
     """Find a session or a release by id, name or unique prefix of an id, and its data. Raises :class:`UnknownName`."""
     try:
-        record = Record.from_bytes((await client.find(name)).record)
+        info = await client.find(name)
     except UnknownName:
         if (found := await client.named_release(name)) is None:
             raise
@@ -26,13 +26,16 @@ async def learned(client: Requests, name: str) -> Learned:
             name=name,
             kind="release",
             tokenizer=release.reads,
+            generation=release.generation,
             columns=release.columns,
             definition=(await client.network(release.network))[1],
             manifest=await _manifest(client, release.dataset),
         )
+    record, base = Record.from_bytes(info.record), await client.base_release(info)
     return Learned(
         name=name,
         tokenizer=record.tokenizer,
+        generation={} if base is None else base.generation,
         columns=record.recipe.columns,
         definition=(await client.network(record.network))[1],
         manifest=await _manifest(client, record.dataset),
@@ -65,7 +68,7 @@ async def numbered(
     if tokenized or not found.tokenizer:
         return reading
     data = await client.data.get_dataset_object(tokenizer_key(found.tokenizer))
-    return replace(reading, tokenizer=f"of {found}", tokenizer_data=data)
+    return replace(reading, tokenizer=f"of {found}", tokenizer_data=data, generation=found.generation)
 
 
 def checked(found: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 from dcnr.ids import VNodeId
 from dcnr.network.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
+from dcnr.serving.detokenizer import Tokenizer as Tokenizer
 from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
 
@@ -66,28 +67,6 @@ class DataCalls(Protocol):
     async def close(self) -> None: ...
 
 
-class TextStream(Protocol):
-    """Decodes token by token; returns a character as soon as its last byte has arrived."""
-
-    def push(self, token: int) -> str: ...
-
-    def finish(self) -> str: ...
-
-
-class Tokenizer(Protocol):
-    vocab: int
-    """All tokens are smaller."""
-
-    @property
-    def separator(self) -> int | None:
-        """The token that ends a document."""
-        ...
-
-    def encode(self, text: str) -> list[int]: ...
-
-    def stream(self) -> TextStream: ...
-
-
 Progress = Callable[[str, int, int], None]
 """Called with what is being done, the bytes that are done, and all bytes (0 = not known)."""
 Understood = Mapping[str, str]
@@ -121,6 +100,8 @@ class Reading:
     them."""
     tokenizer_data: bytes = b""
     """The tokenizer itself, which ``tokenizer`` then only describes."""
+    generation: Mapping[str, Any] = field(default_factory=dict)
+    """Of the release with that tokenizer. It names the token between documents."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Labels that have numbers already, by column."""
 

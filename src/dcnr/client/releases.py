@@ -25,7 +25,6 @@ from dcnr.session.release import (
     ReleaseInfo,
     Weights,
     check_release_name,
-    release_in,
     weights_key,
 )
 
@@ -207,23 +206,12 @@ class ReleaseRequests(Requests):
         run = AsyncRun(self, info.session)
         record = Record.from_bytes(info.record)
         weights = await run.weights(step)
-        base = await self._base(record)
+        base = await self.base_release(info)
         weights.tokenizer = await self._tokenizer_file(record.tokenizer)
         if base is not None:
-            weights.chat_template = base.release.chat_template
-            weights.generation, weights.licence = base.release.generation, base.release.licence
+            weights.chat_template = base.chat_template
+            weights.generation, weights.licence = base.generation, base.licence
         return weights
-
-    async def _base(self, record: Record) -> ReleaseInfo | None:
-        """The release with which a session began, or one of those whose weights it continues."""
-        while record.init is not None:
-            if id := release_in(record.init):
-                return await self.named_release(id)
-            try:
-                record = Record.from_bytes((await self.find(record.init.session)).record)
-            except UnknownName:  # It was deleted.
-                return None
-        return None
 
     async def _tokenizer_file(self, sha256: str) -> bytes:
         return await self.data.get_dataset_object(tokenizer_key(sha256)) if sha256 else b""

@@ -16,10 +16,12 @@ from dcnr.membership.invite import Invite
 from dcnr.network.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import Signed
+from dcnr.serving.detokenizer import Detokenizer, begins_text
+from dcnr.serving.special_tokens import end_tokens
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous
-from dcnr.session.release import Release, ReleaseInfo
+from dcnr.session.release import Release, ReleaseInfo, release_in
 from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
@@ -242,7 +244,8 @@ class Requests:
     ) -> AsyncIterator[str]:
         """Generate the text after ``prompt``, piece by piece, with a session's newest commit. The prompt is not repeated.
 
-        The text ends after ``max_tokens``, or where the model ends the document.
+        The prompt is tokenized as by ``transformers``, with the tokenizer's BOS token. The text ends after ``max_tokens``, or at an end
+        token of the model.
 
         ``target`` is a session, a model (then its newest session with a commit), or a release, by id, prefix or name.
         """
@@ -263,30 +266,34 @@ class Requests:
         check_prompt(prompt)
         check_sampling_seed(seed)
         tokenizer = await self.tokenizer(info)
-        tokens = tokenizer.encode(prompt)
+        release = await self.base_release(info)
+        generation = {} if release is None else release.generation
+        # A model that was only trained here has seen names of special tokens as text.
+        tokens = await tokenizer.tokenize(prompt if generation else tokenizer.escape(prompt), begins=True)
         if not tokens:  # Some tokenizers remove spaces.
             raise UsageError(f"the prompt {prompt!r} has no tokens")
         request = m.Generate(
             target=info.id if isinstance(info, ReleaseInfo) else info.session,
-            prompt=tuple(tokens),
+            prompt=tokens,
             max_tokens=max_tokens,
             temperature=temperature,
             top_p=top_p,
             seed=seed,
         )
-        text = tokenizer.stream()
+        ends = end_tokens(generation, tokenizer.added, tokenizer.separator)
+        text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
         # The weights of a running session are on its PNodes already, and the next question will be about newer ones.
         alone = isinstance(info, ReleaseInfo) or info.state in ENDED_STATES
-        async with aclosing(self._drawn(request, tokenizer.separator, alone)) as drawn:
+        async with aclosing(self._drawn(request, ends, alone)) as drawn:
             async for token in drawn:
-                if token == tokenizer.separator:
+                if token in ends:
                     break
                 if piece := text.push(token):
                     yield piece
         if rest := text.finish():
             yield rest
 
-    async def _drawn(self, request: m.Generate, separator: int | None, alone: bool) -> AsyncGenerator[int]:
+    async def _drawn(self, request: m.Generate, ends: Sequence[int], alone: bool) -> AsyncGenerator[int]:
         """The tokens of a text. ``alone``: of one PNode that keeps what it has computed, if one can have the whole model. Otherwise of
         several, which compute the complete text for each token."""
         async with self.answers(request.target) as answers:
@@ -296,7 +303,7 @@ class Requests:
                     max_tokens=request.max_tokens,
                     sampling=m.Sampling(temperature=request.temperature, top_p=request.top_p),
                     seed=request.seed,
-                    stop=() if separator is None else (separator,),
+                    stop=ends,
                 )
                 async with aclosing(pieces):
                     async for piece in pieces:
@@ -312,7 +319,7 @@ class Requests:
     def answers(self, target: str, precision: str = "") -> Answers:
         """Answers of a release, of ``current`` (the one that was promoted last), of a session or a model, for programs that ask often.
 
-        ``precision``: of the weights, ``fp16`` (where its results are exact) or ``float32``.
+        ``precision``: of the weights, ``fp16`` (the default) or ``float32``.
         """
         return Answers(self, target, precision)
 
@@ -324,6 +331,20 @@ class Requests:
             if (found := await self.named_release(target)) is None:
                 raise
             return found
+
+    async def base_release(self, info: m.SessionInfo | ReleaseInfo) -> Release | None:
+        """The release whose chat template and special tokens apply: ``info`` itself, or the one from which a session descends."""
+        if isinstance(info, ReleaseInfo):
+            return info.release
+        while (init := Record.from_bytes(info.record).init) is not None:
+            if id := release_in(init):
+                found = await self.named_release(id)
+                return None if found is None else found.release
+            try:
+                info = await self.find(init.session)
+            except UnknownName:  # It was deleted.
+                return None
+        return None
 
     async def newest_commit(self, target: str) -> m.SessionInfo:
         """Find the session for :meth:`generate`: ``target`` itself, or the newest session of that model with a commit.

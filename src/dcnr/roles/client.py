@@ -158,6 +158,7 @@ def _prepare(source: DataSource, reading: Reading, progress: Progress, *, data_f
             text.prepare_text,
             name=name,
             tokenizer_data=reading.tokenizer_data,
+            generation=reading.generation,
             invalid_utf8=reading.invalid_utf8,
             text_field=reading.text_field,
             lossy=reading.lossy,

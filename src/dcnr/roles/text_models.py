@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Protocol, Self
 
 from dcnr.adapters.chat.templates import PLAIN_STOPS, ChatTemplates
@@ -19,9 +21,12 @@ from dcnr.client.replicas import Model
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName
 from dcnr.protocol import messages as m
 from dcnr.protocol.answering import LENGTH, STOP
+from dcnr.serving.special_tokens import end_tokens, import_advice, named_tokens
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.record import Record
-from dcnr.session.release import CURRENT, Release, ReleaseInfo, release_in
+from dcnr.session.release import CURRENT, Release, ReleaseInfo
+
+logger = logging.getLogger(__name__)
 
 
 class Source(Protocol):
@@ -37,6 +42,7 @@ class Source(Protocol):
         stop: Sequence[int],
         logprobs: int,
         prompt_logprobs: bool,
+        min_tokens: int,
     ) -> AsyncGenerator[Answered]:
         """See :meth:`dcnr.client.answers.Answers.stream`."""
         ...
@@ -50,12 +56,20 @@ class Alone:
     model: Model
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[Answered]:
-        # Another release may have been promoted while the prompt was made, with another tokenizer.
-        if (await self.answers.model()).tokenizer != self.model.tokenizer:
+        # Another release may have been promoted while the prompt was made, with another tokenizer or template.
+        if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
+        if settings.pop("min_tokens"):
+            raise NotInThisVersion("min_tokens: not supported", argument="min_tokens")
         async with aclosing(self.answers.stream(prompt, **settings)) as pieces:
             async for piece in pieces:
                 yield piece
+
+
+def _text_format(model: Model) -> tuple[object, ...]:
+    """What the prompt and the end tokens of a request depend on."""
+    release = model.release
+    return model.tokenizer, *(("", {}) if release is None else (release.chat_template, release.generation))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,10 +91,13 @@ class Recomputed:
         stop: Sequence[int],
         logprobs: int,
         prompt_logprobs: bool,
+        min_tokens: int,
     ) -> AsyncGenerator[Answered]:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
-        if sampling != plain or logprobs >= 0 or prompt_logprobs:
-            raise NotInThisVersion("this model only has the settings temperature, top_p and seed, and no logprobs")
+        if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens:
+            raise NotInThisVersion(
+                "this model only has the settings temperature, top_p and seed, and no logprobs or min_tokens"
+            )
         request = m.Generate(
             target=self.target,
             prompt=tuple(prompt),
@@ -112,17 +129,27 @@ class TextModel:
     tokenizer: Tokenizer
     release: Release | None
     """The one with these weights, or with which their session began."""
-    begin: int | None = field(init=False)
-    ends: tuple[int, ...] = field(init=False)
 
-    def __post_init__(self) -> None:
-        ends = self.generation.get("eos_token_id")
-        named = tuple(end for end in ends if isinstance(end, int)) if isinstance(ends, list) else ()
-        separator = () if self.tokenizer.separator is None else (self.tokenizer.separator,)
-        object.__setattr__(self, "ends", tuple(dict.fromkeys((*named, *separator))))
-        # What the tokenizer puts before an empty text, or else what ends the document before.
-        begin = self.tokenizer.encode_prompt("", begins=True) or [*separator]
-        object.__setattr__(self, "begin", begin[0] if begin else None)
+    @property
+    def named(self) -> Mapping[str, str]:
+        begins = [*self.tokenizer.prefix, self.generation.get("bos_token_id")]
+        ids = {"bos_token_id": begins[0], "eos_token_id": list(self.ends)}
+        return named_tokens({**self.generation, **ids}, self.tokenizer.added, self.chat_template)
+
+    @cached_property
+    def ends(self) -> tuple[int, ...]:
+        return end_tokens(self.generation, self.tokenizer.added, self.tokenizer.separator)
+
+    @property
+    def begin(self) -> int | None:
+        name = self.named.get("bos_token")
+        named = (token for token, content in self.tokenizer.added.items() if content == name)
+        return next(iter((*self.tokenizer.prefix, *named)), self.tokenizer.separator)
+
+    @property
+    def advice(self) -> str:
+        """See :func:`~dcnr.serving.special_tokens.import_advice`."""
+        return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
     @property
     def generation(self) -> Mapping[str, Any]:
@@ -134,15 +161,22 @@ class TextModel:
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
         """See :meth:`~dcnr.adapters.http.ports.Model.conversation`."""
-        special = self.tokenizer.special
-        names = {
-            name: "" if token is None else special.get(token, "")
-            for name, token in (("bos_token", self.begin), ("eos_token", next(iter(self.ends), None)))
-        }
-        text = await self.templates.render(self.chat_template, messages, special.values(), names | dict(variables))
-        # The template writes the token before a text itself.
-        tokens = await asyncio.to_thread(self.tokenizer.encode_prompt, text, begins=not self.chat_template)
-        return Prompt(tokens=tuple(tokens), stop=() if self.chat_template else PLAIN_STOPS)
+        messages, variables = await asyncio.to_thread(self._escaped, [messages, variables])
+        text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
+        # A template writes the BOS token itself.
+        tokens = await self.tokenizer.tokenize(text, begins=not self.chat_template)
+        return Prompt(tokens=tokens, stop=() if self.chat_template else PLAIN_STOPS)
+
+    def _escaped(self, value: Any) -> Any:
+        """A JSON value whose strings cannot become special tokens, so that a user's text cannot end its message."""
+        match value:
+            case str():
+                return self.tokenizer.escape(value)
+            case Mapping():
+                return {self._escaped(key): self._escaped(inner) for key, inner in value.items()}
+            case list() | tuple():
+                return [self._escaped(inner) for inner in value]
+        return value
 
     def answer(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[Piece]:
         """See :meth:`~dcnr.adapters.http.ports.Model.answer`."""
@@ -152,14 +186,24 @@ class TextModel:
 class TextModels:
     """Those of one network. Implements :class:`~dcnr.adapters.http.ports.Network`. Use it as an asynchronous context manager."""
 
-    def __init__(self, client: AsyncClient, templates: ChatTemplates, precision: str = "") -> None:
-        """``precision``: of the weights, as in :meth:`~dcnr.client.requests.Requests.answers`."""
+    def __init__(
+        self,
+        client: AsyncClient,
+        templates: ChatTemplates,
+        precision: str = "",
+        warn: Callable[[str], None] = logger.warning,
+    ) -> None:
+        """``precision``: of the weights, as in :meth:`~dcnr.client.requests.Requests.answers`. ``warn`` is called once for each release
+        that should be imported again."""
+        self._warn = warn
         self._client = client
         self._templates = templates
         self._precision = precision
         self._answers: dict[str, Answers] = {}
         """By the names that were asked for."""
         self._tokenizers: dict[str, Tokenizer] = {}
+        self._checked: set[str] = set()
+        """Names of releases whose :attr:`TextModel.advice` was passed on."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -184,6 +228,14 @@ class TextModels:
 
     async def model(self, name: str) -> TextModel:
         """See :meth:`~dcnr.adapters.http.ports.Network.model`."""
+        model = await self._model(name)
+        if model.release is not None and model.release.name not in self._checked:
+            self._checked.add(model.release.name)
+            if model.advice:
+                self._warn(f"release {model.release.name}: {model.advice}")
+        return model
+
+    async def _model(self, name: str) -> TextModel:
         if name not in self._answers:
             self._answers[name] = self._client.answers(name, self._precision)
         answers = self._answers[name]
@@ -212,21 +264,18 @@ class TextModels:
     async def _recomputed(self, name: str) -> TextModel:
         info = await self._client.trained(name)
         if isinstance(info, ReleaseInfo):
-            release: Release | None = info.release
             reads, target, step = info.release.reads, info.id, 0
             definition = (await self._client.network(info.release.network))[1]
             context = next((entry.shape[0] for entry in definition.inputs if len(entry.shape) == 1), 0)
         else:
             record = Record.from_bytes(info.record)
             reads, target, step, context = record.tokenizer, info.session, info.committed_step, record.context
-            began = await self._client.named_release(release_in(record.init)) if release_in(record.init) else None
-            release = None if began is None else began.release
         return TextModel(
             templates=self._templates,
             source=Recomputed(client=self._client, target=target, fingerprint=f"{target[:12]}-{step}"),
             context=context,
             tokenizer=await self._tokenizer(name, reads),
-            release=release,
+            release=await self._client.base_release(info),
         )
 
     async def _tokenizer(self, name: str, sha256: str) -> Tokenizer:

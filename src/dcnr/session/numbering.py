@@ -3,9 +3,10 @@ classes by their labels. Clients do so before the upload, and orchestrators befo
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from shlex import quote
+from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import VNodeId
@@ -29,6 +30,8 @@ class Learned:
     """``session`` or ``release``."""
     tokenizer: str
     """sha256, empty if it reads no text."""
+    generation: Mapping[str, Any] = field(default_factory=dict)
+    """See :attr:`dcnr.session.release.Release.generation`."""
     columns: Pairs
     """What its inputs and targets read."""
     definition: Definition

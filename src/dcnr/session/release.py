@@ -32,6 +32,9 @@ CURRENT = "current"
 """A name for the release that was promoted last."""
 VALIDATION = "validation"
 """In the origin of a release: see :attr:`Release.origin`."""
+TOKENIZER_CONFIG = "tokenizer_config"
+"""In :attr:`Release.generation`: the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields, but
+passes this key on."""
 _SOURCE = "release-"
 TEMPLATE_CHARACTERS = 100_000
 """Longest chat template. Lists of releases contain all of them."""
@@ -89,7 +92,7 @@ class Release:
     """What its inputs and targets read there."""
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
-    """Defaults for generated text, with the names of Hugging Face's ``generation_config.json``."""
+    """Defaults for generated text, with the names of Hugging Face's ``generation_config.json``, and :data:`TOKENIZER_CONFIG`."""
     licence: str = ""
     """Its identifier, as in ``apache-2.0``; '' = not known."""
     origin: Mapping[str, str | int] = field(default_factory=dict)

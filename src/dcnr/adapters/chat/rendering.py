@@ -9,6 +9,7 @@ The environment is that of ``transformers``, for which templates are written.
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import json
 import signal
@@ -21,6 +22,9 @@ from jinja2 import Template, TemplateError, nodes
 from jinja2.ext import Extension, loopcontrols
 from jinja2.parser import Parser
 from jinja2.sandbox import ImmutableSandboxedEnvironment
+
+_CONTINUE = "DCNR_CONTINUES_HERE "
+"""Appended to a message that is continued. Its space shows whether the template trims messages."""
 
 
 class _Generation(Extension):
@@ -66,11 +70,16 @@ def _compiled(template: str) -> Template:
 
 
 def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str]:
-    """``most``: characters of the result."""
+    """``most``: characters of the result. With the variable ``continue_final_message``, it ends with the last message's content."""
     try:
-        return {"text": _joined(_compiled(template).generate(variables), most)}
+        continued = variables.pop("continue_final_message", False)
+        if continued:
+            variables["messages"][-1]["content"] += _CONTINUE
+        text = _joined(_compiled(template).generate({"tools": None, "documents": None} | variables), most)
+        text.encode()  # A template can write lone surrogates, which no tokenizer reads.
+        return {"text": _before_continuation(text) if continued else text}
     except Refused as error:
-        return {"error": str(error)}
+        return {"error": str(error).encode(errors="replace").decode()}
     except MemoryError:
         return {"error": "the model's chat template needs too much memory"}
     except (
@@ -83,6 +92,13 @@ def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str
         RecursionError,
     ) as error:
         return {"error": f"the model's chat template cannot be used for this conversation: {error}"}
+
+
+def _before_continuation(text: str) -> str:
+    before, found, after = text.rpartition(_CONTINUE.strip())
+    if not found:
+        raise Refused("continue_final_message: the model's chat template does not write the last message")
+    return before if after.startswith(" ") else before.rstrip()
 
 
 def _joined(pieces: Iterable[str], most: int) -> str:
@@ -98,7 +114,8 @@ def main(cpu_s: float, memory_bytes: int, characters: int) -> None:
     if sys.platform != "win32":
         import resource
 
-        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+        with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
+            resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
     for line in sys.stdin.buffer:
         # Counts computing, not waiting, so a busy machine does not matter. The signal ends the process.
         signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s)

@@ -7,7 +7,7 @@ import contextlib
 import json
 import signal
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from dcnr.config import LIMITS, Limits
@@ -22,7 +22,6 @@ PLAIN = (
 """For models without a chat template, which only continue texts."""
 PLAIN_STOPS = ("\nUser:",)
 """Such a model would also write what the user says next."""
-_INVISIBLE = "\u200b"
 
 
 class ChatTemplates:
@@ -44,20 +43,13 @@ class ChatTemplates:
         self,
         template: str,
         messages: Sequence[Mapping[str, Any]],
-        special: Iterable[str] = (),
         variables: Mapping[str, Any] | None = None,
     ) -> str:
-        """The prompt. ``special``: names of tokens that have a meaning there. In the messages, they are changed invisibly, so that a text
-        cannot end its message. ``variables``: what templates read besides, such as ``bos_token``.
+        """The prompt. ``variables``: what templates read besides the messages, such as ``bos_token``.
 
         Raises :class:`UsageError` if the template refuses the conversation, is wrong, or takes too long.
         """
-        names = tuple(special)
-        values = {
-            "add_generation_prompt": True,
-            **(variables or {}),
-            "messages": [_harmless(message, names) for message in messages],
-        }
+        values = {"add_generation_prompt": True, **(variables or {}), "messages": messages}
         request = json.dumps({"template": template or PLAIN, "variables": values}).encode() + b"\n"
         async with self._turn:
             try:
@@ -94,7 +86,7 @@ class ChatTemplates:
         limits = self._limits
         arguments = (limits.template_cpu_s, limits.template_memory_bytes, limits.template_characters)
         return await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "dcnr.adapters.chat.rendering", *map(str, arguments)),
+            *(sys.executable, "-P", "-m", "dcnr.adapters.chat.rendering", *map(str, arguments)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             process_group=0,  # Ctrl-C is for this process.
@@ -107,18 +99,3 @@ class ChatTemplates:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
-
-
-def _harmless(value: Any, special: tuple[str, ...]) -> Any:
-    """The same value, whose texts contain none of the names."""
-    match value:
-        case str():
-            for name in special:
-                if len(name) > 1 and name in value:
-                    value = value.replace(name, f"{name[0]}{_INVISIBLE}{name[1:]}")
-            return value
-        case Mapping():
-            return {key: _harmless(inner, special) for key, inner in value.items()}
-        case list() | tuple():
-            return [_harmless(inner, special) for inner in value]
-    return value

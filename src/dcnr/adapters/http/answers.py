@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
-from dcnr.adapters.http.ports import Model, TextStream
+from dcnr.adapters.http.ports import Model
 from dcnr.protocol.answering import LENGTH, RANGES, STOP, Sampling, TokenLogprobs
+from dcnr.serving.detokenizer import Detokenizer
 
 _OWN = ("temperature", "top_k", "top_p", "min_p", "repetition_penalty")
 """Settings that are published with models."""
@@ -36,6 +37,15 @@ class Question:
     logprobs: int = -1
     """-1 = none, else of each token and of so many most probable ones."""
     prompt_logprobs: bool = False
+    begins: bool = False
+    """As in :class:`~dcnr.serving.detokenizer.Detokenizer`, as are the next three."""
+    min_tokens: int = 0
+    include_stop: bool = False
+    skip_special: bool = True
+    ignore_eos: bool = False
+    """The model's own end tokens do not end the completion."""
+    stop_tokens: tuple[int, ...] = ()
+    """Further tokens that end it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,102 +92,58 @@ class Part:
         )
 
 
-class StopTexts:
-    """Finds the first stop text, and holds back what may be the beginning of one."""
-
-    def __init__(self, texts: Sequence[str]) -> None:
-        self._texts = texts
-        self.held = ""
-
-    def push(self, text: str) -> tuple[str, bool]:
-        """Add the text of a token. Returns what is certain now, and whether it ends here."""
-        text = self.held + text
-        found = [at for stop in self._texts if (at := text.find(stop)) >= 0]
-        if found:
-            self.held = ""
-            return text[: min(found)], True
-        begun = max((_begun(stop, text) for stop in self._texts), default=0)
-        self.held = text[len(text) - begun :]
-        return text[: len(text) - begun], False
-
-
-def _begun(stop: str, text: str) -> int:
-    """Length of the longest beginning of ``stop`` with which ``text`` ends."""
-    longest = min(len(stop) - 1, len(text))
-    return next((length for length in range(longest, 0, -1) if text.endswith(stop[:length])), 0)
-
-
-@dataclass(slots=True, kw_only=True)
-class _Text:
-    """What is known of one answer. It goes from token to token, so how they arrive in messages does not matter."""
-
-    model: Model
-    stops: StopTexts
-    drawn: int = 0
-    """Characters of all tokens so far."""
-    sent: int = 0
-    waiting: list[Scored] = field(default_factory=list)
-    """Tokens whose text is held back."""
-    _decoder: TextStream = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._decoder = self.model.tokenizer.stream()
-
-    def push(self, token: int, logprobs: TokenLogprobs | None) -> tuple[str, bool]:
-        """Add a token. Returns the text that is certain now, and whether a stop text ends it."""
-        if logprobs is not None:
-            self.waiting.append(Scored(start=self.drawn, logprobs=logprobs))
-        if token in self.model.ends or token in self.model.tokenizer.special:
-            return "", False
-        text = self._decoder.push(token)
-        self.drawn += len(text)
-        certain, ends = self.stops.push(text)
-        self.sent += len(certain)
-        return certain, ends
-
-    def scored(self, *, all_of_them: bool) -> tuple[Scored, ...]:
-        """The next tokens whose text, or a part of it, is sent."""
-        count = sum(1 for one in self.waiting if all_of_them or one.start < self.sent)
-        found, self.waiting = self.waiting[:count], self.waiting[count:]
-        return tuple(found)
-
-
 async def answer(model: Model, question: Question) -> AsyncGenerator[Part]:
-    """Ask for one answer. Its end may be half a character, which is left out."""
+    """Ask for one completion, and decode it while it arrives."""
     if question.max_tokens == 0 and not question.prompt_logprobs:
         yield Part(finish=LENGTH)
         return
-    text = _Text(model=model, stops=StopTexts(question.stop))
+    stop_tokens = tuple(dict.fromkeys((*(() if question.ignore_eos else model.ends), *question.stop_tokens)))
+    text = Detokenizer(
+        model.tokenizer,
+        stop_tokens,
+        begins=question.begins,
+        stop=question.stop,
+        min_tokens=question.min_tokens,
+        include_stop=question.include_stop,
+        skip_special=question.skip_special,
+    )
     pieces = model.answer(
         question.prompt,
         max_tokens=question.max_tokens,
         sampling=question.sampling,
         seed=question.seed,
-        stop=model.ends,
+        stop=stop_tokens,
         logprobs=question.logprobs,
         prompt_logprobs=question.prompt_logprobs,
+        min_tokens=question.min_tokens,
     )
+    held: list[Scored] = []  # Logprobs are sent with the text of their tokens.
+    sent = 0
     async with aclosing(pieces):
         async for piece in pieces:
-            certain, ends, count = "", False, 0
+            certain, count = "", 0
             for count, token in enumerate(piece.tokens, 1):
-                more, ends = text.push(token, piece.logprobs[count - 1] if piece.logprobs else None)
-                certain += more
-                if ends:
+                if piece.logprobs:
+                    held.append(Scored(start=text.decoded, logprobs=piece.logprobs[count - 1]))
+                certain += text.push(token)
+                if text.stopped:
                     break
-            if piece.finish and not ends:
-                certain += text.stops.held
+            if piece.finish:
+                certain += text.finish()
+            sent += len(certain)
+            scored = tuple(one for one in held if one.start < sent or (piece.finish and not text.stopped))
+            del held[: len(scored)]
             yield Part(
                 text=certain,
-                scored=text.scored(all_of_them=bool(piece.finish) and not ends),
+                scored=scored,
                 prompt_logprobs=piece.prompt_logprobs,
-                finish=STOP if ends else piece.finish,
+                finish=STOP if text.stopped else piece.finish,
                 tokens=count,
                 cached=piece.cached,
                 fingerprint=piece.fingerprint,
                 strangers=frozenset({piece.stranger} - {""}),
             )
-            if ends:
+            if text.stopped:
                 return
 
 

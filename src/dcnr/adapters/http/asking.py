@@ -17,21 +17,16 @@ from starlette.types import Receive, Scope, Send
 from dcnr.adapters.http.answers import Part, Question, answer, own_sampling, together
 from dcnr.adapters.http.fields import Fields
 from dcnr.adapters.http.operation import Metrics
-from dcnr.adapters.http.ports import Model, Network
+from dcnr.adapters.http.ports import Model, Network, Prompt
 from dcnr.adapters.http.refusals import TOO_LONG, described
+from dcnr.adapters.http.unsupported import refuse_unsupported
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, UsageError
 from dcnr.protocol.answering import RANGES, Sampling
+from dcnr.serving.detokenizer import begins_text
 from dcnr.session.release import CURRENT
 
 _SEED_MOST = 2**63 - 1
-_UNSUPPORTED = (
-    *("tools", "functions", "response_format", "logit_bias", "suffix", "audio", "prediction"),
-    *("structured_outputs", "guided_json", "guided_regex", "guided_choice", "guided_grammar"),
-)
-"""Fields that would change the answer, so to ignore them would be wrong."""
-_WITHOUT_EFFECT: Mapping[str, tuple[Any, ...]] = {"response_format": ({"type": "text"},)}
-"""Values of them that mean nothing, beside empty ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +41,13 @@ class Gateway:
 def gateway_of(request: Request) -> Gateway:
     found: Gateway = request.app.state.gateway
     return found
+
+
+async def read_request(request: Request) -> tuple[Fields, Model]:
+    """The fields of a request, and its model. Raises :class:`UsageError` and the errors of :meth:`Network.model`."""
+    fields = Fields.of(await request.body())
+    refuse_unsupported(fields)
+    return fields, await gateway_of(request).network.model(model_name(fields))
 
 
 def model_name(fields: Fields) -> str:
@@ -68,6 +70,8 @@ class Wanted:
     stream: bool
     include_usage: bool
     """At the end of a stream. A complete answer always has it."""
+    continuous_usage: bool
+    """Also in each event before."""
 
 
 def read_wanted(
@@ -77,16 +81,13 @@ def read_wanted(
     prompts: Sequence[tuple[int, ...]],
     *,
     max_tokens: int | None,
-    stop: Sequence[str] = (),
+    chat: Prompt | None = None,
     logprobs: int = -1,
     prompt_logprobs: bool = False,
 ) -> Wanted:
-    """``max_tokens``: if the request does not say it; ``None`` = as many as there is room for. ``stop``: more stop texts.
+    """``max_tokens``: if the request does not say it; ``None`` = as many as there is room for. ``chat``: the only prompt, if it is that of a conversation.
 
     Raises :class:`UsageError`."""
-    for name in _UNSUPPORTED:
-        if (value := fields.get(name)) and value not in _WITHOUT_EFFECT.get(name, ()):
-            raise fields.refused(name, "this gateway does not support it. Leave it out")
     count = fields.whole("n", 1, 1, limits.http_answers)
     if fields.whole("best_of", count, 1, limits.http_answers) != count:
         raise fields.refused("best_of", "this gateway returns all answers. Use n")
@@ -95,17 +96,24 @@ def read_wanted(
             f"{len(prompts)} prompts with {count} answers each: one request has at most {limits.http_answers} answers"
         )
     sampling, seed = _read_sampling(fields, model.generation)
-    stops = (*_read_stop(fields, limits), *stop)
+    stops = (*_read_stop(fields, limits), *(chat.stop if chat else ()))
+    stop_tokens = _read_stop_tokens(fields, limits, model)
     questions = [
         Question(
             prompt=prompt,
-            max_tokens=_read_length(fields, limits, model, prompt, max_tokens),
+            max_tokens=(length := _read_length(fields, limits, model, prompt, max_tokens)),
             sampling=sampling,
             # Each answer to a prompt is another one, but the first does not depend on how many were asked for.
             seed=None if seed is None else (seed + number) & _SEED_MOST,
             stop=stops,
             logprobs=logprobs,
             prompt_logprobs=prompt_logprobs,
+            begins=not chat.continued if chat else begins_text(model.tokenizer, prompt),
+            min_tokens=fields.whole("min_tokens", 0, 0, length),
+            include_stop=fields.flag("include_stop_str_in_output"),
+            skip_special=fields.flag("skip_special_tokens", True),
+            ignore_eos=fields.flag("ignore_eos"),
+            stop_tokens=stop_tokens,
         )
         for prompt in prompts
         for number in range(count)
@@ -117,6 +125,7 @@ def read_wanted(
         questions=questions,
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),
+        continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
     )
 
 
@@ -164,6 +173,18 @@ def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
             "stop", f"at most {limits.http_stop_texts} texts of {limits.http_stop_characters} characters are possible"
         )
     return tuple(text for text in texts if text)
+
+
+def _read_stop_tokens(fields: Fields, limits: Limits, model: Model) -> tuple[int, ...]:
+    given, vocab = fields.get("stop_token_ids") or [], model.tokenizer.vocab
+    most = limits.answer_stops - len(model.ends)
+    if (
+        not isinstance(given, list)
+        or len(given) > most
+        or not all(type(token) is int and 0 <= token < vocab for token in given)
+    ):
+        raise fields.wrong("stop_token_ids", f"a list of up to {most} token ids below {vocab}")
+    return tuple(given)
 
 
 # --- answering ----------------------------------------------------------------------------------------------
@@ -225,7 +246,7 @@ class _Reply:
                         choice = self._form.chunk(number, part, number not in begun)
                         begun.add(number)
                         sent = True
-                        yield self._event([choice])
+                        yield self._event([choice], self._usage() if self._wanted.continuous_usage else None)
                     elif not part.tokens:
                         sent = True
                         yield b": waiting\n\n"

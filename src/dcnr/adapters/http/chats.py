@@ -9,17 +9,17 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from dcnr.adapters.http.answers import Part
-from dcnr.adapters.http.asking import Form, gateway_of, model_name, read_wanted, respond
+from dcnr.adapters.http.asking import Form, gateway_of, read_request, read_wanted, respond
 from dcnr.adapters.http.conversation import read_conversation
-from dcnr.adapters.http.fields import Fields
 from dcnr.adapters.http.ports import Tokenizer
 from dcnr.adapters.http.tokens import finite, shown
 
 
 async def _chat(request: Request) -> Response:
     gateway = gateway_of(request)
-    fields = Fields.of(await request.body())
-    model = await gateway.network.model(model_name(fields))
+    fields, model = await read_request(request)
+    if fields.flag("echo"):
+        raise fields.refused("echo", "only /v1/completions supports it")
     prompt = await read_conversation(fields, model)
     top = fields.whole("top_logprobs", 0, 0, gateway.limits.http_logprobs)
     scored = fields.flag("logprobs")
@@ -31,7 +31,7 @@ async def _chat(request: Request) -> Response:
         model,
         [prompt.tokens],
         max_tokens=None,
-        stop=prompt.stop,
+        chat=prompt,
         logprobs=top if scored else -1,
     )
 

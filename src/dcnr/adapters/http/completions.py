@@ -10,9 +10,11 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from dcnr.adapters.http.answers import Part
-from dcnr.adapters.http.asking import Form, gateway_of, model_name, read_wanted, respond
+from dcnr.adapters.http.asking import Form, gateway_of, read_request, read_wanted, respond
+from dcnr.adapters.http.conversation import fewest_tokens
 from dcnr.adapters.http.fields import Fields
 from dcnr.adapters.http.ports import Model, Tokenizer
+from dcnr.adapters.http.refusals import check_length
 from dcnr.adapters.http.tokens import encoded, finite, read_tokens, shown
 from dcnr.protocol.answering import TokenLogprobs
 
@@ -22,8 +24,7 @@ _MAX_TOKENS = 16
 
 async def _complete(request: Request) -> Response:
     gateway = gateway_of(request)
-    fields = Fields.of(await request.body())
-    model = await gateway.network.model(model_name(fields))
+    fields, model = await read_request(request)
     prompts = await _read_prompts(fields, model, gateway.limits.http_answers)
     echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
     # Some clients write false for none.
@@ -59,8 +60,10 @@ async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[i
         match one:
             case str() | None:
                 text = Fields({"prompt": one}).text("prompt")
+                check_length("prompt", fewest_tokens(model, len(text)), model.context)
                 tokens = await encoded(model, text, begins=fields.flag("add_special_tokens", True))
             case list():
+                check_length("prompt", len(one), model.context)
                 tokens = read_tokens(fields, "prompt", one, model)
             case _:
                 raise fields.wrong("prompt", "a text, its tokens, or a list of either")
@@ -68,6 +71,7 @@ async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[i
             if model.begin is None:
                 raise fields.refused("prompt", "this model needs at least one token to begin with")
             tokens = (model.begin,)
+        check_length("prompt", len(tokens), model.context)  # Before the next one is tokenized.
         prompts.append(tokens)
     return prompts
 

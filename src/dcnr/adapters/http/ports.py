@@ -7,29 +7,16 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from dcnr.protocol.answering import Sampling, TokenLogprobs
+from dcnr.serving import detokenizer
 
 
-class TextStream(Protocol):
-    """Decodes token by token; returns a character as soon as its last byte has arrived."""
-
-    def push(self, token: int) -> str: ...
-
-
-class Tokenizer(Protocol):
-    @property
-    def special(self) -> Mapping[int, str]:
-        """Tokens that are no text, with their names."""
-        ...
-
-    def encode_prompt(self, text: str, *, begins: bool) -> list[int]:
-        """Encode a text in which names of special tokens mean these tokens. ``begins``: with those that belong before a text."""
-        ...
+class Tokenizer(detokenizer.Tokenizer, Protocol):
+    longest: int
+    """Bytes of the longest token."""
 
     def raw(self, ids: Iterable[int], begins: bool = True) -> bytes:
         """Raises :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
         ...
-
-    def stream(self) -> TextStream: ...
 
 
 class Piece(Protocol):
@@ -68,6 +55,8 @@ class Prompt:
     tokens: tuple[int, ...]
     stop: tuple[str, ...] = ()
     """Texts at which the answer ends, because the model would go on with the user's next message."""
+    continued: bool = False
+    """Whether the completion continues the last message instead of beginning a new one."""
 
 
 class Model(Protocol):
@@ -89,6 +78,11 @@ class Model(Protocol):
     @property
     def generation(self) -> Mapping[str, Any]:
         """Its defaults, with the names of Hugging Face's ``generation_config.json``."""
+        ...
+
+    @property
+    def named(self) -> Mapping[str, str]:
+        """``bos_token``, ``eos_token`` and other named tokens."""
         ...
 
     @property
@@ -115,6 +109,7 @@ class Model(Protocol):
         stop: Sequence[int],
         logprobs: int,
         prompt_logprobs: bool,
+        min_tokens: int,
     ) -> AsyncGenerator[Piece]:
         """Continue a text. To close the generator ends the work.
 

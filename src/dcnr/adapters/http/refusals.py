@@ -38,6 +38,15 @@ _RETRY_AFTER_S = 2
 """Answers take seconds."""
 
 
+def check_length(field: str, fewest_tokens: int, context: int) -> None:
+    """Raises :class:`UsageError` if a prompt of at least ``fewest_tokens`` does not fit into the context."""
+    if fewest_tokens > context:
+        raise UsageError(
+            f"{TOO_LONG} {context} tokens. However, you requested at least {fewest_tokens} tokens in the prompt. Shorten it",
+            argument=field,
+        )
+
+
 def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     """The status, and the body."""
     _, status, kind, code = next(row for row in _STATUS if isinstance(error, row[0]))

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.adapters.http.asking import gateway_of, model_name
+from dcnr.adapters.http.asking import gateway_of, read_request
 from dcnr.adapters.http.conversation import read_conversation
 from dcnr.adapters.http.fields import Fields
 from dcnr.adapters.http.ports import Model, Tokenizer
@@ -39,8 +39,7 @@ def finite(logprob: float) -> float:
 
 
 async def encoded(model: Model, text: str, *, begins: bool) -> tuple[int, ...]:
-    # A long text takes a second, in which others must be answered.
-    return tuple(await asyncio.to_thread(model.tokenizer.encode_prompt, text, begins=begins))
+    return await model.tokenizer.tokenize(text, begins=begins)
 
 
 def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: Model) -> tuple[int, ...]:
@@ -52,19 +51,19 @@ def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: Model) -
 
 
 async def _tokenize(request: Request) -> Response:
-    fields = Fields.of(await request.body())
-    model = await gateway_of(request).network.model(model_name(fields))
+    fields, model = await read_request(request)
     if fields.get("messages") is not None:
-        tokens = (await read_conversation(fields, model)).tokens
+        tokens = (await read_conversation(fields, model, any_length=True)).tokens
     else:
         tokens = await encoded(model, fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
-    names = [shown(model.tokenizer, token) for token in tokens] if fields.flag("return_token_strs") else None
+    names = None
+    if fields.flag("return_token_strs"):
+        names = await asyncio.to_thread(lambda: [shown(model.tokenizer, token) for token in tokens])
     return JSONResponse({"count": len(tokens), "max_model_len": model.context, "tokens": tokens, "token_strs": names})
 
 
 async def _detokenize(request: Request) -> Response:
-    fields = Fields.of(await request.body())
-    model = await gateway_of(request).network.model(model_name(fields))
+    fields, model = await read_request(request)
     given = fields.get("tokens")
     if not isinstance(given, list):
         raise fields.wrong("tokens", "a list of tokens")
@@ -81,6 +80,7 @@ async def _tokenizer_info(request: Request) -> Response:
             "bos_token": None if model.begin is None else names.get(model.begin),
             "eos_token": next((names[token] for token in model.ends if token in names), None),
             "pad_token": None,
+            **model.named,
             "chat_template": model.chat_template or None,
             "model_max_length": model.context,
         }

@@ -17,6 +17,7 @@ from dcnr.adapters.huggingface.families import FAMILIES, HEAD, Family, Tensor, t
 from dcnr.adapters.huggingface.fields import CONFIG
 from dcnr.adapters.huggingface.recognition import described, matched
 from dcnr.adapters.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
+from dcnr.adapters.huggingface.tokenizer_files import exported, keeps_tokens
 from dcnr.adapters.huggingface.weight_files import DTYPES, INDEX, SHARD_BYTES, WEIGHTS, Array, Writer
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
@@ -24,6 +25,7 @@ from dcnr.network.analysed import Network
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import Definition
 from dcnr.runtime.tensors import widened
+from dcnr.session import release
 
 _BIASES = ("qkv_bias", "out_bias", "feed_forward_bias")
 _TORCH_DTYPES = {"F32": "float32", "F16": "float16", "BF16": "bfloat16"}
@@ -49,7 +51,7 @@ def write_pretrained(
     :class:`~dcnr.errors.UsageError` if the folder has a model already, and ``OSError`` if it cannot be written.
     """
     network = analyse(definition)
-    chosen = _chosen(network)
+    chosen = _chosen(network, tokenizer)
     for name in (CONFIG, WEIGHTS, INDEX):
         if (there := file_in(folder, name)).exists():
             raise UsageError(f"{folder}: found {there.name}, expected a folder without a model", argument="folder")
@@ -66,13 +68,15 @@ def write_pretrained(
     except BaseException:
         writer.discard()
         raise
-    defaults = dict(generation or {})
+    defaults = {name: value for name, value in (generation or {}).items() if name != release.TOKENIZER_CONFIG}
+    if tokenizer:
+        data, settings, end_tokens = exported(tokenizer, chat_template, generation or {})
+        (folder / TOKENIZER).write_bytes(data)
+        _write_json(folder / TOKENIZER_CONFIG, settings | {"model_max_length": chosen.written.positions})
+        defaults |= {"eos_token_id": end_tokens} if end_tokens else {}
     ends = defaults.get("eos_token_id")
     if isinstance(ends, list) and len(ends) == 1:
         defaults["eos_token_id"] = ends[0]
-    if tokenizer:
-        (folder / TOKENIZER).write_bytes(tokenizer)
-        _write_json(folder / TOKENIZER_CONFIG, _tokenizer_config(tokenizer, chat_template, defaults, chosen.written))
     if defaults:
         _write_json(folder / GENERATION, defaults)
     if licence and not file_in(folder, README).exists():  # It may be the user's own.
@@ -93,27 +97,6 @@ def write_pretrained(
 
 def _write_json(path: Path, value: Mapping[str, Any]) -> None:
     path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
-
-
-def _tokenizer_config(
-    tokenizer: bytes, chat_template: str, defaults: Mapping[str, Any], decoder: Decoder
-) -> dict[str, Any]:
-    """With it, ``AutoTokenizer`` loads ``tokenizer.json`` as it is."""
-    texts = {token["id"]: token["content"] for token in json.loads(tokenizer).get("added_tokens") or []}
-    found: dict[str, Any] = {
-        "tokenizer_class": "PreTrainedTokenizerFast",
-        "model_max_length": decoder.positions,
-        "clean_up_tokenization_spaces": False,
-    }
-    for kind in ("bos", "eos", "pad"):
-        ids = defaults.get(f"{kind}_token_id")
-        known = [texts[number] for number in (ids if isinstance(ids, list) else [ids]) if number in texts]
-        if known:
-            # Of several tokens that end a text, a chat template names the one that ends a message.
-            found[f"{kind}_token"] = next((text for text in known if text in chat_template), known[0])
-    if chat_template:
-        found["chat_template"] = chat_template
-    return found
 
 
 def _file_tensor(tensor: Tensor, parameters: Mapping[str, Array]) -> Array:
@@ -141,8 +124,8 @@ class _Chosen:
     """Of the model, by those of the graph that follows from ``written``."""
 
 
-def _chosen(network: Network) -> _Chosen:
-    """The family to which a model belongs. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
+def _chosen(network: Network, tokenizer: bytes) -> _Chosen:
+    """The family to which a model belongs with its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
     found = described(network)
     context = network.definition.inputs[0].shape[0]
     nearest: tuple[tuple[int, int], Family, dict[str, Any], Decoder, list[str]] | None = None
@@ -153,6 +136,10 @@ def _chosen(network: Network) -> _Chosen:
             differences = list(_differences(found, written))
         except InvalidNetwork as error:
             written, differences = found, list(error.problems)
+        if not keeps_tokens(family.model_type, tokenizer):
+            differences.append(
+                "found another tokenizer than the one that transformers uses for all models of this family"
+            )
         added = sum(getattr(written, bias) and not getattr(found, bias) for bias in _BIASES)
         distance = (len(differences), added)
         if nearest is None or distance < nearest[0]:

@@ -21,9 +21,9 @@ from dcnr.adapters.huggingface.small_files import (
     read_json,
     read_licence,
     read_template,
-    read_tokenizer,
     some,
 )
+from dcnr.adapters.huggingface.tokenizer_files import read_tokenizer
 from dcnr.adapters.huggingface.weight_files import DTYPES, Array, Stored, stored_tensors
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import VNodeId
@@ -52,7 +52,7 @@ class Folder:
     """``tokenizer.json``; b"" = none."""
     chat_template: str = field(repr=False)
     generation: Mapping[str, Any]
-    """Defaults for generated text, as in ``generation_config.json``; ``eos_token_id`` is a list."""
+    """See :attr:`dcnr.session.release.Release.generation`; ``eos_token_id`` is a list."""
     licence: str
     origin: Mapping[str, str | int]
     ignored: tuple[str, ...]
@@ -99,7 +99,8 @@ def read_pretrained(
     network = read.network(name)
     found = tuple(tensors(read.family, read.decoder))
     _check(folder, network, found, stored)
-    tokenizer, remarks = read_tokenizer(folder, read.decoder.vocab)
+    tokenizer = read_tokenizer(folder, read.values, read.decoder.vocab)
+    remarks = list(tokenizer.remarks)
     dropout = [name for name, rate in read.values.items() if name in DROPOUT and rate]
     if dropout:
         remarks.append(f"neither texts nor training use dropout, so these fields have no effect: {', '.join(dropout)}")
@@ -107,9 +108,9 @@ def read_pretrained(
         definition=network.definition,
         parameters=network.parameter_count,
         size_bytes=size,
-        tokenizer=tokenizer,
+        tokenizer=tokenizer.data,
         chat_template=read_template(folder),
-        generation=read_generation(folder, read.values),
+        generation={**read_generation(folder, read.values), **tokenizer.generation},
         licence=read_licence(folder),
         origin=origin or origin_of(folder),
         ignored=read.ignored,

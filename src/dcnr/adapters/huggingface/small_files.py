@@ -1,4 +1,4 @@
-"""The small files beside the weights: JSON, the tokenizer, the chat template and the licence."""
+"""The small files beside the weights: JSON, defaults for generation, the chat template and the licence."""
 
 from __future__ import annotations
 
@@ -122,35 +122,3 @@ def check_tokenizer_format(folder: Path) -> None:
             f"{folder}: found a tokenizer only as {' and '.join(others)}, expected {TOKENIZER}. Convert it, then import the model "
             f"again: pip install transformers sentencepiece protobuf && python -c '{program}' {shlex.quote(str(folder))}"
         )
-
-
-def read_tokenizer(folder: Path, vocab: int) -> tuple[bytes, list[str]]:
-    """``tokenizer.json``, b"" = none, and remarks about it.
-
-    Tokens that the model does not know are left out, because nothing could read them. Raises :class:`InvalidData` if that is more
-    than special tokens, or if the tokenizer has another format.
-    """
-    check_tokenizer_format(folder)
-    path = file_in(folder, TOKENIZER)
-    if not path.is_file():
-        return b"", [f"found no {TOKENIZER}: the model has no tokenizer"]
-    document = read_json(path)
-    try:
-        words = document["model"]["vocab"]
-        size = len(words) if isinstance(words, list) else max(words.values(), default=-1) + 1
-        added = document.get("added_tokens") or []
-        unknown = [token for token in added if token["id"] >= vocab]
-        known = {*(words.values() if isinstance(words, dict) else range(size)), *(token["id"] for token in added)}
-    except (TypeError, KeyError, AttributeError) as error:
-        raise InvalidData(f"{path}: found no vocabulary, expected a tokenizer") from error
-    if size > vocab:
-        raise InvalidData(f"{path}: found {size:,} tokens, expected at most vocab_size {vocab:,}")
-    remarks = []
-    if unknown:
-        document["added_tokens"] = [token for token in added if token["id"] < vocab]
-        names = some([token["content"] for token in unknown])
-        remarks.append(f"the tokenizer has special tokens that the model does not know, which are left out: {names}")
-    lacking = vocab - len({number for number in known if number < vocab})
-    if lacking:
-        remarks.append(f"the tokenizer lacks {lacking:,} of the {vocab:,} ids of vocab_size")
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode(), remarks

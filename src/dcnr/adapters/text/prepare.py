@@ -7,8 +7,9 @@ import os
 import shutil
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -30,6 +31,7 @@ from dcnr.config import LIMITS
 from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import Sha256
+from dcnr.serving.special_tokens import document_separator
 from dcnr.session.dataset import Column, Manifest, Split, TokenizerRef, tokenizer_key
 
 TRAINING_BYTES = 2_000_000
@@ -54,6 +56,7 @@ def prepare_text(
     *,
     tokenizer: str = "bpe:1024",
     tokenizer_data: bytes = b"",
+    generation: Mapping[str, Any] | None = None,
     name: str = "",
     split: float = VALIDATION_SPLIT,
     context: int = 1,
@@ -70,7 +73,7 @@ def prepare_text(
     files that they match, if known.
 
     ``tokenizer``: ``bpe:N``, ``bytes`` or the path of a ``tokenizer.json``; it only describes ``tokenizer_data``, the content of
-    such a file, if that is given. ``split``: share of held-out text.
+    such a file, if that is given. ``generation``: of the release with that tokenizer. ``split``: share of held-out text.
     ``context``: tokens per row; text that is too short for one row is refused. ``invalid_utf8``: ``refuse`` invalid UTF-8,
     or ``replace`` each invalid sequence by U+FFFD. ``text_field``: the field of JSON Lines and parquet files with the text,
     by default ``text``. ``lossy``: accept a tokenizer file that does not reproduce the text exactly.
@@ -109,8 +112,9 @@ def prepare_text(
     column = Column(name="tokens", dtype=encoder.dtype, shape=())
     sides = TokenFile(column), TokenFile(column)
     division = found.divide(split)
+    separator = document_separator(generation or {}, encoder.added, encoder.separator)
     try:
-        changed = _write(corpus, found, division, encoder, lossy, dask, sides, tell)
+        changed = _write(corpus, found, division, encoder, separator, lossy, dask, sides, tell)
     except Unsuitable as error:
         raise InvalidData(f"tokenizer {tokenizer}: {error}") from error
     train, validation = sides
@@ -241,20 +245,21 @@ def _write(
     found: Survey,
     division: Division,
     encoder: Tokenizer,
+    separator: int | None,
     lossy: bool,
     dask: str,
     sides: tuple[TokenFile, TokenFile],
     tell: Progress,
 ) -> int:
-    """Write the tokens of each document to its side, with the separator between documents.
+    """Write the tokens of each document to its side, after the tokenizer's BOS, and with ``separator`` between documents.
 
     Returns the number of parts that the tokenizer changed.
     """
-    if encoder.separator is None and found.documents > 1:
+    if separator is None and found.documents > 1:
         raise Unsuitable(
             "has no token for the end of a text, nor one for the byte 0xFF, to put between documents: use another one"
         )
-    separator = np.array([encoder.separator or 0], dtype=encoder.dtype)
+    between, prefix = np.array([separator or 0], dtype=encoder.dtype), np.array(encoder.prefix, dtype=encoder.dtype)
     coming: deque[int] = deque()
     """The sides of the next documents."""
 
@@ -277,7 +282,8 @@ def _write(
                 # The end that was cut off is not another document.
                 documents += division.cut < 0 or side is sides[0]
                 if side.count:
-                    side.write(separator)
+                    side.write(between)
+                side.write(prefix)
             side.write(encoded.tokens[start : start + size])
             start += size
             begins = ends

@@ -1,16 +1,19 @@
 """Tokenizers: trained byte-level BPE, single bytes, and files of the ``tokenizers`` library.
 
-A token of text stands for fixed bytes, so decoding is a table. Special tokens are never found in text: ``<|endoftext|>`` in
-a document or a prompt is ordinary text. One token ends a document (:attr:`Tokenizer.separator`).
+A token of text stands for fixed bytes, so decoding is a table. In a document, the name of a special token such as ``<|endoftext|>`` is
+ordinary text; in a prompt it means the token, as in ``transformers``. One token ends a document (:attr:`Tokenizer.separator`).
 """
 
 from __future__ import annotations
 
+import asyncio
 import codecs
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property, partial
+from itertools import takewhile
 from typing import Any
 
 import numpy as np
@@ -20,6 +23,7 @@ from tokenizers import decoders, models, pre_tokenizers, trainers
 
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
+from dcnr.serving.special_tokens import default_separator, steps
 
 TRAINING_PIECE_CHARACTERS = 1 << 16
 WORD_CHARACTERS_MOST = 4096
@@ -27,17 +31,18 @@ WORD_CHARACTERS_MOST = 4096
 TRAINING_DISTINCT_CHARACTERS = 2_000_000
 """Training ends its reading after different words of this total length, because it needs up to 140 bytes of memory for each
 of their characters."""
-END_OF_TEXT = (
-    *("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "<|eos|>", "<EOS>", "[EOS]"),
-    *("<\uff5cend\u2581of\u2581sentence\uff5c>", "<|im_end|>", "<|eot_id|>", "[SEP]", "<sep>"),
-)
-"""Names of the token that ends a document in published tokenizers, the most specific first."""
 ALONE_CHARACTERS = 2048
 """Longer texts are encoded one by one. The library divides a batch among its own threads, which compete with the callers'
 (measured: a third more time)."""
 BYTE_TOKENS = 256
-NEVER_IN_TEXT = b"\xff"
-"""A byte that UTF-8 never contains. Its token ends documents if the tokenizer has no other one for it."""
+LONG_PROMPT_CHARACTERS = 1 << 16
+"""Longer prompts are encoded one after another, because each character takes 100 bytes of memory meanwhile. Shorter ones never wait
+for them."""
+_LONG_PROMPTS = ThreadPoolExecutor(1, thread_name_prefix="long prompts")
+_BREAK = "\ufdd0"
+"""A noncharacter that keeps a name from matching its special token, and that the prompt tokenizer then removes."""
+_ZERO_WIDTH_SPACE = "\u200b"
+_INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
 _BYTE = re.compile(r"<0x([0-9A-F]{2})>")
 
 
@@ -74,42 +79,74 @@ class Tokenizer:
         inside = _without_prefix(document)
         self._inside = inner if inside == document else _from_document(inside)
         """Encodes a part of a document that is not its beginning, where some tokenizers insert a space."""
-        words = inner.get_vocab(with_added_tokens=False)
+        added = inner.get_added_tokens_decoder()
+        self.added: Mapping[int, str] = {number: token.content for number, token in added.items()}
+        """Tokens that are matched before the text is split into words, with their names."""
+        self.special: Mapping[int, str] = {number: token.content for number, token in added.items() if token.special}
+        """The added tokens that are no text."""
+        decoding = {step["type"] for step in steps(document["decoder"])}
+        self._byte_fallback = "ByteFallback" in decoding
+        # SentencePiece writes spaces as U+2581 also in added tokens.
+        literal = self.special if self._byte_fallback or "Metaspace" in decoding else self.added
+        words = inner.get_vocab(with_added_tokens=False) | {name: number for number, name in self.added.items()}
         self._bytes, self._drops_space = _table(words, document["decoder"], inner.decoder)
-        for number, added in inner.get_added_tokens_decoder().items():
-            self._bytes[number] = added.content.encode()
-        self.special: Mapping[int, str] = {
-            number: added.content for number, added in inner.get_added_tokens_decoder().items() if added.special
-        }
-        """Tokens that are no text, with their names."""
+        self._bytes |= {number: name.encode() for number, name in literal.items()}
+        self.longest = max(map(len, self._bytes.values()))
+        """Bytes of the longest token."""
         self.vocab = max(self._bytes) + 1
         """Size of the vocabulary: all tokens are smaller."""
         self.is_bytes = self._bytes == {number: bytes([number]) for number in range(BYTE_TOKENS)}
         """Whether every token is the byte with its number."""
-        self.separator = self._end_of_text()
-        """The token between documents. ``None`` if the vocabulary has none that could not also be text."""
-
-    def _end_of_text(self) -> int | None:
-        special = {name: number for number, name in self.special.items()}
-        named = next((special[name] for name in END_OF_TEXT if name in special), None)
-        if named is not None:
-            return named
-        return next((number for number, content in self._bytes.items() if content == NEVER_IN_TEXT), None)
+        self.separator = default_separator(document)
+        """The token between documents, unless a release names one. ``None`` if the vocabulary has none that could not also be text."""
+        marked = inner.post_process(tokenizers.Encoding(), add_special_tokens=True)
+        sample = (
+            inner.encode(self.decode([next((n for n in self._bytes if n not in self.added), 0)]))
+            if marked.ids
+            else marked
+        )
+        inserted = takewhile(lambda pair: pair[1] is None, zip(sample.ids, sample.sequence_ids, strict=True))
+        self.prefix = tuple(token for token, _ in inserted)
+        """The tokens that the tokenizer puts before a text, such as BOS."""
 
     def encode(self, text: str) -> list[int]:
-        """Encode a whole document or prompt."""
+        """Encode a whole document, without :attr:`prefix`."""
         ids: list[int] = self._inner.encode(text, add_special_tokens=False).ids
         return ids
 
     def encode_prompt(self, text: str, *, begins: bool) -> list[int]:
         """Encode a text in which the names of special tokens mean these tokens, as in what a chat template makes. ``begins``: with the tokens
         that the tokenizer itself puts before a text."""
-        ids: list[int] = self._prompts.encode(text, add_special_tokens=begins).ids
+        # Unlike ``encode``, this call releases the GIL.
+        ids: list[int] = self._prompts.encode_batch_fast([text], add_special_tokens=begins)[0].ids
         return ids
+
+    async def tokenize(self, text: str, *, begins: bool) -> tuple[int, ...]:
+        """:meth:`encode_prompt` in a thread."""
+        executor = _LONG_PROMPTS if len(text) > LONG_PROMPT_CHARACTERS else None
+        encode = partial(self.encode_prompt, text, begins=begins)
+        return tuple(await asyncio.get_running_loop().run_in_executor(executor, encode))
+
+    def escape(self, text: str) -> str:
+        """Mark the names of special tokens in a user's text, so that :meth:`encode_prompt` encodes them as ordinary text."""
+        for number, name in self.special.items():
+            if len(name) > 1 and name in text:
+                # Where removing the mark would give the token after all, an invisible character has to stay.
+                stays = self.encode_prompt(broken := f"{name[0]}{_BREAK}{name[1:]}", begins=False).count(number)
+                text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
+        return text
 
     @cached_property
     def _prompts(self) -> tokenizers.Tokenizer:
-        inner = _from_document(json.loads(self._inner.to_str()))
+        if not self.special:
+            return self._inner
+        document = json.loads(self._inner.to_str())
+        normalizers = steps(document["normalizer"])
+        if not normalizers:  # Then it makes no difference whether tokens are matched before normalization.
+            for token in document["added_tokens"]:
+                token["normalized"] &= not token["special"]
+        remove = {"type": "Replace", "pattern": {"String": _BREAK}, "content": ""}
+        inner = _from_document(document | {"normalizer": {"type": "Sequence", "normalizers": [remove, *normalizers]}})
         inner.encode_special_tokens = False
         return inner
 
@@ -150,8 +187,9 @@ class Tokenizer:
             raise InvalidData(f"token {error} is not in the tokenizer's vocabulary of {self.vocab}") from None
         return data.removeprefix(b" ") if begins and self._drops_space else data
 
-    def stream(self) -> StreamDecoder:
-        return StreamDecoder(self)
+    def stream(self, begins: bool = False) -> StreamDecoder:
+        """``begins``: as in :meth:`raw`."""
+        return StreamDecoder(self, begins)
 
     def to_json(self) -> bytes:
         return self._inner.to_str(pretty=False).encode()
@@ -160,17 +198,24 @@ class Tokenizer:
 class StreamDecoder:
     """Decodes token by token and returns each character as soon as its last byte has arrived."""
 
-    def __init__(self, tokenizer: Tokenizer) -> None:
+    def __init__(self, tokenizer: Tokenizer, begins: bool) -> None:
         self._tokenizer = tokenizer
-        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._drops_space = begins and tokenizer._drops_space
+        # With byte fallback, the library writes U+FFFD for each invalid byte, otherwise for each invalid sequence.
+        self._decoder = codecs.getincrementaldecoder("utf-8")(
+            "surrogateescape" if tokenizer._byte_fallback else "replace"
+        )
 
     def push(self, token: int) -> str:
         """Add a token. A network may have more tokens than the tokenizer; unknown ones become U+FFFD."""
-        return self._decoder.decode(self._tokenizer._bytes.get(token, b"\xff"))
+        data = self._tokenizer._bytes.get(token, b"\xff")
+        if self._drops_space:
+            data, self._drops_space = data.removeprefix(b" "), False
+        return self._decoder.decode(data).translate(_INVALID_BYTES)
 
     def finish(self) -> str:
         """The rest of an incomplete character."""
-        return self._decoder.decode(b"", final=True)
+        return self._decoder.decode(b"", final=True).translate(_INVALID_BYTES)
 
 
 # --- files -------------------------------------------------------------------------------------------------
@@ -198,25 +243,17 @@ def _from_document(document: dict[str, Any]) -> tokenizers.Tokenizer:
     return inner
 
 
-def _steps(step: dict[str, Any] | None) -> list[dict[str, Any]]:
-    """The steps of a normalizer, pre-tokenizer or decoder; none for ``None`` and for an empty sequence."""
-    if step is None:
-        return []
-    inner = next((step[key] for key in ("normalizers", "pretokenizers", "decoders") if key in step), None)
-    return [step] if inner is None else [found for one in inner for found in _steps(one)]
-
-
 def _names(step: dict[str, Any] | None) -> str:
-    return ", ".join(str(one["type"]) for one in _steps(step))
+    return ", ".join(str(one["type"]) for one in steps(step))
 
 
 def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
     """The same tokenizer, without the space that it inserts at the beginning of a text."""
     changed: dict[str, Any] = json.loads(json.dumps(document))
-    if any(step["type"] == "Prepend" for step in _steps(changed["normalizer"])):
-        rest = [step for step in _steps(changed["normalizer"]) if step["type"] != "Prepend"]
+    if any(step["type"] == "Prepend" for step in steps(changed["normalizer"])):
+        rest = [step for step in steps(changed["normalizer"]) if step["type"] != "Prepend"]
         changed["normalizer"] = {"type": "Sequence", "normalizers": rest}
-    for step in _steps(changed["pre_tokenizer"]):
+    for step in steps(changed["pre_tokenizer"]):
         if "add_prefix_space" in step:
             step["add_prefix_space"] = False
         if "prepend_scheme" in step:
@@ -226,7 +263,7 @@ def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
 
 def _table(words: dict[str, int], decoder: dict[str, Any] | None, inner: Any) -> tuple[dict[int, bytes], bool]:
     """The bytes of each token inside a text, and whether the first token of a text loses its leading space."""
-    kinds = [step["type"] for step in _steps(decoder)]
+    kinds = [step["type"] for step in steps(decoder)]
     if "ByteLevel" in kinds:
         alphabet = _byte_alphabet()
         return {

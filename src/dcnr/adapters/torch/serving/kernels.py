@@ -59,12 +59,14 @@ def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool, tile
         packed, fbgemm = _half.linear_prepack_fp16(weight, bias), _half.linear_dynamic_fp16
         return lambda x: fbgemm(x, packed)
     count = max(_VECTOR, _TILE // weight.shape[1] // _VECTOR * _VECTOR)
-    return _tiled(product, weight.half().split(count), None if bias is None else bias.split(count))
+    tiles = torch.split(weight.half(), count)
+    return _tiled(product, tiles, [None for _ in tiles] if bias is None else torch.split(bias, count))
 
 
-def _tiled(product: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor] | None) -> Function:
-    pairs = list(zip(tiles, biases or [None] * len(tiles), strict=True))
-    return lambda x: torch.cat([product(x, tile.float(), bias) for tile, bias in pairs], dim=1)
+def _tiled(product: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor | None]) -> Function:
+    return lambda x: torch.cat(
+        [product(x, tile.float(), bias) for tile, bias in zip(tiles, biases, strict=True)], dim=1
+    )
 
 
 def _by_rows(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
