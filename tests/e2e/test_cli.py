@@ -385,6 +385,7 @@ def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetw
         assert "OpenAI's API at http://127.0.0.1:" in process.stdout.readline()
         found = CliRunner().invoke(app, ["nodes", "--json"], env=environment)
         ports = {int(node["addresses"][0].rpartition(":")[2]) for node in lines(found)}
+        names = sorted(node["name"] for node in lines(found))
         assert {node["memory_bytes"] for node in lines(found)} == {64 << 20}
         children = json.loads((tmp_path / "home" / PROCESSES).read_text())["children"]
         priorities = {child["name"]: os.getpriority(os.PRIO_PROCESS, child["pid"]) for child in children}
@@ -398,14 +399,37 @@ def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetw
         process.send_signal(signal.SIGINT)
         _, told = process.communicate(timeout=60)
     assert process.returncode == 130
-    started = [re.sub(r" \(process \d+\)|:\d+$", "", line) for line in told.splitlines()]
+    started = [re.sub(r" \(process \d+\)|:\d+(, folder pnode-\d)?$", "", line) for line in told.splitlines()]
     assert started[:2] == ["starting orchestrator", "orchestrator is ready at 127.0.0.1"]
     assert sorted(started[2:8]) == sorted(
         text
-        for name in ("pnode-0", "pnode-1", "gateway")
+        for name in (*(f"PNode {name}" for name in names), "gateway")
         for text in (f"starting {name}", f"{name} is ready at 127.0.0.1")
     )
     assert "dcnr up" in CliRunner().invoke(app, ["nodes"], env=environment).stderr
+
+
+def test_up_founds_a_community_with_a_charter_at_a_loopback_address(local: LocalNetwork, tmp_path: Path) -> None:
+    environment = {"XDG_STATE_HOME": str(tmp_path / "state"), "DCNR_NETWORK": ""}
+    home, charter = tmp_path / "home", str(tmp_path / "charter.json")
+
+    def output(*arguments: str) -> str:
+        result = CliRunner().invoke(app, list(arguments), env=environment)
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    key = output("identity", "show", "--home", str(home / "orchestrator")).strip()
+    output("charter", "new", "--name", "our club", "--orchestrator", key, "--output", charter)
+    options = ("--pnodes", "1", "--listen", "127.0.0.1:0", "--home", str(home), "--charter", charter)
+    with start(local, "up", *options, **environment) as process:
+        try:
+            assert "network at 127.0.0.1:" in process.stdout.readline()
+            assert "our club" in output("charter", "show")
+            node = json.loads(output("nodes", "--json"))
+        finally:
+            process.terminate()
+            _, told = process.communicate(timeout=60)
+    assert f"PNode {node['name']} is ready at " in told
 
 
 def test_up_says_when_its_mirror_is_away_and_when_it_is_back(local: LocalNetwork, tmp_path: Path) -> None:

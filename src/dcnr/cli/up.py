@@ -100,7 +100,8 @@ def up(
     charter: Annotated[
         Path | None,
         typer.Option(
-            metavar="FILE", help="A charter that names the orchestrator, for a community whose home or store was lost."
+            metavar="FILE",
+            help="A charter that names the orchestrator: founds a community, or continues one whose home or store was lost.",
         ),
     ] = None,
     cuttable: Annotated[
@@ -138,11 +139,10 @@ def up(
     listen = parse_listen(listen)
     ports = None if pnode_ports is None else parse_pnode_ports(pnode_ports, pnodes, listen)
     inside = listen.startswith(LOOPBACK)
-    if charter is not None and inside:
-        raise UsageError("--charter needs --listen with an address that other machines reach, such as 0.0.0.0:50050")
-    if orchestrators > 1 and not inside:
+    if orchestrators > 1 and (charter is not None or not inside):
+        option = "--charter" if inside else f"--listen {listen}"
         raise UsageError(
-            f"--listen {listen}: `dcnr up` starts one orchestrator of a community. Start further ones with `dcnr orchestrator`, after "
+            f"{option}: `dcnr up` starts one orchestrator of a community. Start further ones with `dcnr orchestrator`, after "
             "adding their keys to the charter"
         )
     gateway_keys = folder / "gateway" / KEYS
@@ -197,9 +197,11 @@ def up(
 
 def _report_start(child: Child) -> None:
     # On standard error, so that the first line of the output is the network's address.
-    warn(f"{child.name} is ready at {child.address}" if child.ready else f"starting {child.name} (process {child.pid})")
     if child.ready:
+        warn(f"{child.title} is ready at {child.address}" + f", folder {child.name}" * (child.title != child.name))
         _report_store(child)
+    else:
+        warn(f"starting {child.title} (process {child.pid})")
 
 
 def _report_store(child: Child) -> None:

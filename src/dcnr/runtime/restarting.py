@@ -67,7 +67,7 @@ class Restarter:
                 if child.look() and not place.told_ready:
                     place.told_ready = True
                     self._network.record()
-                    self._tell(f"{child.name} is running again (process {child.pid})")
+                    self._tell(f"{child.title} is running again (process {child.pid})")
             elif place.due_at is None:
                 self._ended(place, now)
             elif now >= place.due_at:
@@ -77,7 +77,7 @@ class Restarter:
     def _ended(self, place: _Place, now: float) -> None:
         child = place.child
         code = child.process.returncode
-        how = f"{child.name} (process {child.pid}) ended with {signal.Signals(-code).name if code < 0 else code}"
+        how = f"{child.title} (process {child.pid}) ended with {signal.Signals(-code).name if code < 0 else code}"
         pause_s = place.restarts.pause_s(code=code, was_ready=child.look(), lived_s=now - child.started_at)
         if pause_s is None:
             place.given_up = True

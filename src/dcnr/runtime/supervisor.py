@@ -26,6 +26,7 @@ from types import TracebackType
 from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.errors import Unavailable
+from dcnr.membership.names import invented, readable
 from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, Process, computing
 from dcnr.runtime.process_start import start_of
 
@@ -67,6 +68,16 @@ class Child:
     peer: str = ""
     community: bool = False
     """Whether this orchestrator serves a community."""
+    pnode_name: str | None = None
+    """The ``--name`` of a PNode, or '' if it has none; ``None`` = the process is no PNode."""
+
+    @property
+    def title(self) -> str:
+        """What messages call it: a PNode has the name that `dcnr nodes` shows. An invented name is only known once it is ready."""
+        if self.pnode_name is None:
+            return self.name
+        shown = readable(self.pnode_name) or (self.peer and invented(self.peer))
+        return f"PNode {shown}" if shown else f"the PNode in folder {self.name}"
 
     @property
     def pid(self) -> int:
@@ -414,8 +425,9 @@ class LocalNetwork:
         if kind := self._strangers.get(number):
             arguments += ["--misbehave", kind]
         arguments += self._low_priority
-        if name := self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS]):
-            arguments.append(f"--name={name}-{self._first_number + number}")
+        machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
+        if pnode_name := machine and f"{machine}-{self._first_number + number}":
+            arguments.append(f"--name={pnode_name}")
         if self.portable:
             arguments.append("--portable")
         if self._pnode_listen is not None:
@@ -431,7 +443,9 @@ class LocalNetwork:
             arguments += ["--store", self._store]
         # Only orchestrators get the keys of a store elsewhere.
         # Everybody on the machine can read the arguments of a process, and an invite has a key.
-        return self._spawn(name, arguments, without="AWS_", secrets={"DCNR_PNODE_BOOTSTRAP": invite} if invite else {})
+        child = self._spawn(name, arguments, without="AWS_", secrets={"DCNR_PNODE_BOOTSTRAP": invite} if invite else {})
+        child.pnode_name = pnode_name
+        return child
 
     def _spawn_gateway(self) -> Child:
         return self._spawn("gateway", ["gateway", "--network", self.address, *self._gateway], without="AWS_")
@@ -482,10 +496,10 @@ class LocalNetwork:
         begun = time.monotonic()
         if not child.look(_READY_TIMEOUT_S):
             if time.monotonic() - begun >= _READY_TIMEOUT_S:
-                raise Unavailable(f"{child.name} was not ready within {_READY_TIMEOUT_S:g} s; its log is {child.log}")
+                raise Unavailable(f"{child.title} was not ready within {_READY_TIMEOUT_S:g} s; its log is {child.log}")
             child.process.wait()
             raise Unavailable(
-                f"{child.name} ended with exit code {child.process.returncode} before it was ready:\n{child.last_words()}"
+                f"{child.title} ended with exit code {child.process.returncode} before it was ready:\n{child.last_words()}"
             )
         self.record()
 
