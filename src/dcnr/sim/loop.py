@@ -74,7 +74,9 @@ class VirtualLoop:
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         handle = _Handle(self, callback, args, context)
         if self._last is None:
-            self._world.at_us(math.ceil(when * 1e6), handle.run)
+            time_us = math.ceil(when * 1e6)
+            # The product may be rounded down. A task that waits for the rest would then do so for ever at the same instant.
+            self._world.at_us(time_us + (time_us / 1e6 < when), handle.run)
         elif when <= self.time():
             self._last.append(handle)
         return handle
