@@ -183,8 +183,17 @@ async def test_the_same_one_is_asked_again_if_there_is_no_other() -> None:
     assert wanted == [(), ("a",)]
 
 
-async def test_the_orchestrator_is_told_again_whom_a_client_does_not_reach() -> None:
-    network = Network(replica("a"))
+class NewTokens(Network):
+    """Like the orchestrator of a model with one client, it draws a new token for every stream."""
+
+    def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
+        self.tell(replica("a", token=f"token {len(self.asked)}"))
+        return super().stream(message)
+
+
+@pytest.mark.parametrize("kind", [Network, NewTokens])
+async def test_the_orchestrator_is_told_again_whom_a_client_does_not_reach(kind: type[Network]) -> None:
+    network = kind(replica("a"))
     network.breaks["a"] = [(0, Unreachable("the line broke"))] * 4
     async with network.client() as client, client.answers("it") as answers:
         assert len(tokens(await ask(answers))) == 8

@@ -65,8 +65,8 @@ class Answers:
         self._client = client
         self._target = target
         self._replicas = Replicas(client, target, precision)
-        self._failures: dict[str, _Failure] = {}
-        """Of replicas that did not answer, by token."""
+        self._failures: dict[tuple[PeerId, str], _Failure] = {}
+        """Backoff of replicas that did not answer, by :func:`_identity`."""
         self._asked: dict[str, int] = {}
         """Number of own questions at a replica, by token."""
         self._turns = _Turns()
@@ -182,7 +182,7 @@ class Answers:
                         raise Unavailable(f"PNode {replica.peer[:12]} has ended the answer too early")
                     if replica.peer in self._replicas.distrusted:
                         raise Unavailable(f"the results of PNode {replica.peer[:12]} were wrong")
-                    self._failures.pop(replica.token, None)
+                    self._failures.pop(_identity(replica), None)
                     answer.heard_at = loop.time()
                     taken = answer.take(piece)
                     if piece.finish and replica.audited and question.max_tokens:
@@ -263,7 +263,7 @@ class Answers:
             await self._replicas.changed(min(left_s, *(self._rests_until(replica) - now for replica in ready), left_s))
 
     def _rests_until(self, replica: m.Replica) -> float:
-        failure = self._failures.get(replica.token)
+        failure = self._failures.get(_identity(replica))
         return 0.0 if failure is None else failure.until
 
     def _cost(self, replica: m.Replica) -> tuple[bool, bool, float]:
@@ -278,16 +278,21 @@ class Answers:
         answer.lost, answer.attempts = error, answer.attempts + 1
         if answer.attempts >= _ATTEMPTS:
             raise error
-        before = self._failures.get(replica.token)
+        before = self._failures.get(_identity(replica))
         if before is not None and asked_at <= before.at:
             return
-        known = {one.token for one in self._replicas.ready}
-        self._failures = {token: one for token, one in self._failures.items() if token in known or one.until > now}
+        known = set(map(_identity, self._replicas.ready))
+        self._failures = {key: one for key, one in self._failures.items() if key in known or one.until > now}
         count = 1 if before is None else before.count + 1
         pause_s = min(limits.redial_most_s * 2.0 ** (count - 1), limits.serving_retry_s)
-        self._failures[replica.token] = _Failure(count=count, at=now, until=now + pause_s)
+        self._failures[_identity(replica)] = _Failure(count=count, at=now, until=now + pause_s)
         if count > 1 and not isinstance(error, NoCapacity):
             self._replicas.avoid(replica.peer)
+
+
+def _identity(replica: m.Replica) -> tuple[PeerId, str]:
+    """Identify a replica by PNode and weights. Its token changes whenever the only client of a model follows it anew."""
+    return replica.peer, replica.serving
 
 
 def _check(prompt: Sequence[int], max_tokens: int, model: Model) -> None:
