@@ -304,3 +304,27 @@ def steps_overlap(plan: Scenario) -> Scenario:
     """With a delay, and sums that have to be sent again."""
     plan = contributors_are_lost(plan)
     return replace(plan, recipe=replace(plan.recipe, delay=1))
+
+
+def host_dies_before_its_audit(plan: Scenario) -> Scenario:
+    """A dead host cannot show its work, so the session returns to the mark before the interval that is being audited."""
+    return calm(
+        plan,
+        fault("crash", "step", 7, delay_us=plan.recipe.seed % 8 * 50_000, duration_us=8 * SECOND_US),
+        community=True,
+        trusted=2,
+        scatter=True,
+        recipe=_recipe(plan, 9),
+        limits=_limits(plan),
+    )
+
+
+def failing_host_is_needed(plan: Scenario) -> Scenario:
+    """In a community, a step is not finite, and the session needs the memory of every PNode."""
+    return calm(plan, community=True, not_finite=True, memory_share=1.2, scatter=False, pnodes=2, compute_us=QUICK_US)
+
+
+def only_replica_dies_silently(plan: Scenario) -> Scenario:
+    """The power fails, so the orchestrator lists the PNode as ready for seconds while its client is refused."""
+    lost = fault("answering", "token", 2, coin=True, duration_us=8 * SECOND_US)
+    return calm(plan, lost, pnodes=1, questions=9, recipe=_recipe(plan, 1), limits=_limits(plan, redial_most_s=0.1))

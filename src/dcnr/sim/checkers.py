@@ -450,10 +450,15 @@ class Checkers:
             if stored.sha256 != hashlib.sha256(right).hexdigest() or stored.version != version:
                 self._watch.differs(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
-            if vnode in self._oracle.kernels.updated and not any(
-                key in p.snapshots or key in p.guarded for p in self._world.processes
-            ):
+            having = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
+            if vnode in self._oracle.kernels.updated and not having:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
+            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.fold.keepers.get(vnode, ())}
+            for process in self._world.live_processes():
+                if (process.peer, process.incarnation) in keepers and process not in having:
+                    raise Violation(
+                        "CheckpointAtomic", f"{process.name} has deleted the state of {vnode} of base {base}"
+                    )
         if manifest.losses != tuple((t, self._oracle.loss(t)) for t in range(newest.step + 1, base.step + 1)):
             self._watch.differs(f"losses of base {base} are {manifest.losses}")
         self.marks_used += 1

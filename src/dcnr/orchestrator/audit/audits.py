@@ -291,7 +291,7 @@ class Audits:
         works = self._works(interval, signed)
         if interval.withdrawn or confirms:  # The same steps are computed again, and are settled later.
             works = [work for work in works if work.peer in interval.results]
-        else:
+        elif interval.wrong is None:  # Otherwise the session returns to the base, which the hosts would delete.
             intervals.settle(interval.kept.step, interval.hosts)
         self._auditors.settle(works)
         if interval.wrong is not None:

@@ -12,6 +12,7 @@ from dcnr.orchestrator.audit.audit import Wrong
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
+from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.marks import Marks
 from dcnr.orchestrator.steps.opens import Opens
 from dcnr.orchestrator.steps.step import StepMachine
@@ -36,7 +37,10 @@ class Audited(Protocol):
         """Compute the steps again, from a state that the wrong result has not influenced."""
 
     def keeps(self, step: int) -> bool:
-        """Whether the session may have to return to the commit of this step, because of what contributors have computed since."""
+        """Whether the session may have to return to the commit of this step, because of wrong or unchecked results since."""
+
+    def rollback_targets(self) -> list[RestorePoint]:
+        """Restore points that PNodes must keep: the newest mark, and those to which corrections in progress return."""
 
     def use_again_later(self) -> None:
         """The session continues without a PNode for some time only."""

@@ -22,6 +22,8 @@ class Corrections:
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
+        self._pending: list[Wrong] = []
+        """Wrong results whose steps are not withdrawn in the log yet."""
 
     @property
     def steps(self) -> StepMachine | None:
@@ -36,7 +38,11 @@ class Corrections:
         return self._owner.record
 
     def keeps(self, step: int) -> bool:
-        return self._owner.contributors.strangers.keeps(step)
+        return any(found.base.step == step for found in self._pending) or self._owner.contributors.strangers.keeps(step)
+
+    def rollback_targets(self) -> list[RestorePoint]:
+        newest = self._owner.marks.newest
+        return [*(found.base for found in self._pending), *(() if newest is None else (newest,))]
 
     def settled(self) -> None:
         """An interval was audited, or nobody was drawn."""
@@ -72,6 +78,14 @@ class Corrections:
         owner.effects.after(limits.pair_memory_s, owner.place_if_waiting)
 
     async def _undo(self, found: Wrong) -> None:
+        """Other intervals are settled and marks are completed while the log is written. The base has to outlast both."""
+        self._pending.append(found)
+        try:
+            await self._withdraw(found)
+        finally:
+            self._pending.remove(found)
+
+    async def _withdraw(self, found: Wrong) -> None:
         owner = self._owner
         while self._counts(found) and owner.checkpoints.committing:
             await owner.effects.pause(owner.effects.limits.store_retry_s)

@@ -104,7 +104,7 @@ class Intervals:
         """States that a PNode has to keep, because steps after them may be computed again."""
         return {
             state.sha256
-            for base in self.bases()
+            for base in (*self.bases(), *self._context.session.rollback_targets())
             for vnode, keepers in base.keepers.items()
             if (state := base.states[vnode]) is not None and any(keeper.peer == peer for keeper in keepers)
         }
@@ -207,7 +207,9 @@ class Intervals:
         return interval, receipts
 
     def settle(self, step: int, hosts: Collection[PeerId]) -> None:
-        """Nobody asks about the steps up to this one any more."""
+        """Nobody asks about the steps up to this one any more. Hosts then delete their older states, so no step after the target of a
+        rollback is settled."""
+        step = min([step, *(target.step for target in self._context.session.rollback_targets())])
         self._checks.forget(until=step)
         for peer in sorted({*hosts, *(twin.peer for twin in self._log.fold.twins.values())}):
             self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.fold.epoch, step=step))
