@@ -445,3 +445,14 @@ async def test_the_answers_of_an_accused_pnode_go_on_elsewhere_at_once() -> None
                     network.tell(replica("a"), distrusted=("liar",))
                     await news()
     assert [peer for _, peer in found] == ["liar"] * 5 + ["a"] * 25
+
+
+async def test_min_tokens_is_only_sent_to_replicas_that_follow_it() -> None:
+    old, new = replica("old", tokens_per_s=99.0), replica("new", features=("min-tokens",))
+    network = Network(old, new)
+    async with network.client() as client, client.answers("it") as answers:
+        await ask(answers, min_tokens=3, stop=(89,))
+    assert [(name, question.min_tokens) for name, question in network.questions] == [("new", 3)]
+    async with Network(old).client() as client, client.answers("it") as answers:
+        with pytest.raises(UsageError, match=r"min_tokens: .* too old"):
+            await ask(answers, min_tokens=3, stop=(89,))

@@ -117,6 +117,7 @@ def test_prompts_stopping_and_text_are_those_of_transformers(name, transformers,
     assert network.run("generate", model, PROMPT, "--temperature", 0).stdout == f"{PROMPT}{expected[2]}\n"
     for ours, options in (
         ({"max_tokens": 2}, {"most": 2}),  # In the middle of a character.
+        ({"min_tokens": 8}, {"min_new_tokens": 8}),
         ({"ignore_eos": True}, {"eos_token_id": None}),
         ({"skip_special_tokens": False}, {"skip": False}),
     ):

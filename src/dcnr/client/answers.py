@@ -19,6 +19,7 @@ from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, 
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.protocol.answering import LENGTH, STOP
+from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.answers import AnswerReceipt
 
 if TYPE_CHECKING:
@@ -119,11 +120,13 @@ class Answers:
         stop: Sequence[int] = (),
         logprobs: int = -1,
         prompt_logprobs: bool = False,
+        min_tokens: int = 0,
     ) -> AsyncGenerator[Piece]:
         """Continue ``prompt`` with up to ``max_tokens`` tokens. Leaving the iteration (``aclose``) ends the work.
 
         ``seed`` replaces that of ``sampling``; ``None`` = a new one is drawn. ``stop``: tokens that end the answer. ``logprobs``: -1 = none,
-        else of each token and of so many most probable ones; ``prompt_logprobs``: also of the prompt's tokens.
+        else of each token and of so many most probable ones; ``prompt_logprobs``: also of the prompt's tokens. ``min_tokens``: no token of
+        ``stop`` is drawn before the answer has so many.
 
         Raises :class:`UsageError` if the question cannot be answered, :class:`NoCapacity` if too many others wait, and
         :class:`Unavailable` if nobody answers for ``client_patience_s``.
@@ -143,6 +146,7 @@ class Answers:
                 stop=tuple(stop),
                 logprobs=logprobs,
                 prompt_logprobs=prompt_logprobs,
+                min_tokens=min_tokens if stop else 0,
             )
             answer = _Answer(question=question, tokenizer=model.tokenizer, heard_at=asyncio.get_running_loop().time())
             while not answer.finish:
@@ -210,17 +214,7 @@ class Answers:
             if signed is None or not answer.ended():
                 raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its answer, or not finished it")
             receipt = AnswerReceipt.from_bytes(signed.body)
-            expected = AnswerReceipt(
-                peer=replica.peer,
-                serving=question.serving,
-                serving_class=replica.serving_class,
-                vocabulary=receipt.vocabulary,
-                prompt=question.prompt,
-                given=question.given,
-                sampling=question.sampling,
-                tokens=tokens,
-            )
-            if receipt != expected:
+            if receipt != AnswerReceipt.of(question, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
                 raise ProtocolError(f"PNode {replica.peer[:12]} has signed something else than it has answered")
         except ProtocolError:
             self._unsigned.add(replica.peer)
@@ -249,6 +243,13 @@ class Answers:
                 )
             now = loop.time()
             ready = [replica for replica in self._replicas.ready if replica.peer not in self._unsigned]
+            if ready and answer.question.min_tokens:
+                ready = [replica for replica in ready if MIN_TOKENS in replica.features]
+                if not ready:
+                    raise NotInThisVersion(
+                        "min_tokens: the orchestrator or the PNodes that serve this model are too old for it",
+                        argument="min_tokens",
+                    )
             rested = [replica for replica in ready if self._rests_until(replica) <= now]
             if rested:
                 return min(

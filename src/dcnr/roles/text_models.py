@@ -59,8 +59,6 @@ class Alone:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        if settings.pop("min_tokens"):
-            raise NotInThisVersion("min_tokens: not supported", argument="min_tokens")
         async with aclosing(self.answers.stream(prompt, **settings)) as pieces:
             async for piece in pieces:
                 yield piece
