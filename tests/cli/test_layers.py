@@ -181,6 +181,16 @@ def test_a_file_in_an_older_encoding_is_named(file: Path) -> None:
     assert "an older encoding, such as Windows-1252): save the file as UTF-8" in result.stderr
 
 
+def test_invisible_characters_are_named_with_their_lines(file: Path) -> None:
+    file.write_text('# a\u00a0remark\n[train]\nname = "a\u00a0b"\nlr =\u00a00.5\n\u200bsteps = 3\n')
+    result = dcnr("nodes", "--config", file)
+    assert result.exit_code == 2
+    assert re.findall(r"line (\d), column \d+: found the invisible character (\S+)", result.stderr) == [
+        ("4", "U+00A0"),
+        ("5", "U+200B"),
+    ]
+
+
 def test_all_wrong_keys_are_named(file: Path) -> None:
     file.write_text("[train]\na = 1\nbb = 2\nlr = 'x'\n")
     assert dcnr("nodes", "--config", file).stderr.count(str(file)) == 3

@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from dcnr.adapters.tables import csv_file, dialect
+from dcnr.adapters.tables import csv_file, dialect, encoding
 from dcnr.adapters.tables.files import Table, read_table, read_tables
 from dcnr.adapters.tables.prepare import prepare_columns, prepare_tables, table_of
 from dcnr.adapters.tables.series import TableOptions
@@ -96,11 +96,64 @@ class TestForms:
         with pytest.raises(InvalidData, match=r"found a line of 1,000 characters or more"):
             read(tmp_path, "x" * 5000)
 
-    def test_another_encoding_is_named(self, tmp_path: Path) -> None:
+    @pytest.mark.parametrize("arrow", [False, True])
+    def test_windows_1252_is_read_with_a_note(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arrow: bool
+    ) -> None:
+        monkeypatch.setattr(csv_file, "ARROW_BYTES", 0 if arrow else 1 << 20)
+        monkeypatch.setattr(encoding, "READ_BYTES", 64)
+        late = "n;Ort\r\n" + "1;Bonn\r\n" * 200 + "2;Köln\r\n3;„Mühle“ 5 €\r\n"
+        found = read(tmp_path, late.encode("cp1252"), classes=("Ort",))
+        assert found.labels == {"Ort": ("Bonn", "Köln", "„Mühle“ 5 €")}
+        assert "Windows-1252 (assumed" in found.notes["read as"]
+        assert "Windows" not in read(tmp_path, late, classes=("Ort",)).notes["read as"]
+        same(read(tmp_path, "Größe,y\n1,2\n".encode("cp1252")), Größe=np.array([1]), y=np.array([2]))
+
+    @pytest.mark.parametrize(
+        "content",
+        [
+            "n,city\n1,Москва\n".encode("cp1251"),
+            "n,city\n1,東京都\n".encode("shift_jis"),
+            "n,city\n1,Köln\n".encode("cp1252") + "2,Mühle\n".encode(),
+            b"n,city\n1,K\xf6ln\x00\x01\n",
+        ],
+    )
+    def test_another_encoding_is_named(self, tmp_path: Path, content: bytes) -> None:
         with pytest.raises(
-            InvalidData, match=r"a\.csv: cannot be read: .*0xf6.*neither UTF-8 nor UTF-16; save it as UTF-8"
+            InvalidData, match=r"a\.csv: line 2: found the byte 0x.., which is not UTF-8.*save it as UTF-8"
         ):
-            read(tmp_path, "Größe,y\n1,2\n".encode("cp1252"))
+            read(tmp_path, content)
+
+
+class TestNamesInOptions:
+    TABLE = "ID,Sepal\u00a0Length,WIDTH,Depth\u200b,SPECIES\n7,5.1,3,1,setosa\n8,4.9,2,0,virginica\n"
+
+    def test_letter_case_and_invisible_characters_may_differ(self, tmp_path: Path) -> None:
+        options = {"classes": ("species",), "without": ("id",), "columns": {"x": ("sepal length..width",)}}
+        found = read(tmp_path, self.TABLE, dtypes={"depth": "float64"}, **options)
+        assert {name: str(array.dtype) for name, array in found.arrays.items()} == {
+            "x": "float32",
+            "Depth\u200b": "float64",
+            "SPECIES": "int64",
+        }
+        assert found.labels == {"SPECIES": ("setosa", "virginica")}
+        same(read(tmp_path, self.TABLE, only=("width",)), WIDTH=np.array([3, 2]))
+
+    def test_labels_that_were_learned_keep_their_numbers(self, tmp_path: Path) -> None:
+        found = read(tmp_path, self.TABLE, labels={"species": ("virginica", "setosa")})
+        assert found.arrays["SPECIES"].tolist() == [1, 0]
+
+    def test_in_parquet_npz_and_arrays(self, tmp_path: Path) -> None:
+        columns, options = {"N": [1, 2], "Kind": ["b", "a"]}, TableOptions(classes=("kind",), without=("n",))
+        parquet.write_table(pa.table(columns), tmp_path / "a.parquet")
+        np.savez(tmp_path / "a.npz", **columns)
+        for found in (*(read_table([path], options) for path in tmp_path.iterdir()), table_of(columns, options)):
+            same(found, Kind=np.array([1, 0]))
+
+    def test_the_exact_name_wins_and_nothing_is_guessed(self, tmp_path: Path) -> None:
+        same(read(tmp_path, "ab,AB\n1,2\n", only=("AB",)), AB=np.array([2]))
+        with pytest.raises(UsageError, match="column 'Ab': unknown column"):
+            read(tmp_path, "ab,AB\n1,2\n", only=("Ab",))
 
 
 @pytest.mark.parametrize(

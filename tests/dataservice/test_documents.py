@@ -212,6 +212,8 @@ class TestRecords:
             ('["text"]', "expected a JSON object with a field 'text'"),
             ('{"text": "x"', "expected one JSON object a line"),
             ('{"text": "a\\ud800"}', "half of a pair of surrogates"),
+            ('{"text":\u00a0"a"}', "the invisible character U+00A0 (no-break space)"),
+            ("{", "`jq -c . FILE` writes each record on one line"),
         ],
     )
     def test_a_wrong_line_is_named(self, tmp_path: Path, line: str, said: str) -> None:
@@ -223,7 +225,7 @@ class TestRecords:
     @pytest.mark.parametrize(
         ("field", "speaker", "text"), [("messages", "role", "content"), ("conversations", "from", "value")]
     )
-    @pytest.mark.parametrize("name", ["my chats.jsonl", "chats.jsonl.gz"])
+    @pytest.mark.parametrize("name", ["my chats.jsonl", "chats.jsonl.gz", "array.jsonl"])
     def test_chats_are_named_with_a_command_that_makes_text_of_them(
         self, tmp_path: Path, field: str, speaker: str, text: str, name: str
     ) -> None:
@@ -238,6 +240,7 @@ class TestRecords:
             for chat in chats
         ]
         data = "\n\n".join(json.dumps(record, ensure_ascii=False) for record in records).encode()
+        data = json.dumps(records).encode() if name == "array.jsonl" else data
         path = write(tmp_path / name, gzip.compress(data) if name.endswith("gz") else data)
         for how in ({}, {"text_field": field}):
             with pytest.raises(
@@ -250,6 +253,47 @@ class TestRecords:
         (result,) = (tmp_path / "here").iterdir()
         assert result.name in said
         assert read(result) == ['user: Wie heißt "Mond"?\nassistant: \nassistant: moon\n🌕', "user: Danke\ntool: "]
+
+    @pytest.mark.parametrize("read_bytes", [7, 11, 1 << 18])
+    @pytest.mark.parametrize("indent", [None, 2])
+    def test_a_json_array_is_read_like_lines(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, indent: int | None, read_bytes: int
+    ) -> None:
+        monkeypatch.setattr("dcnr.adapters.text.documents.READ_BYTES", read_bytes)
+        texts = [TEXT, "],{" * 30, *(f"🌕 {'x' * n}" for n in range(30))]
+        array = json.dumps([{"n": -1.5e10, "ok": [True, None], "text": text} for text in texts], indent=indent)
+        assert read(write(tmp_path / "a.jsonl", array.encode())) == texts
+        assert read(write(tmp_path / "a.jsonl", f"{array}\n{array}\n".encode())) == texts * 2
+
+    @pytest.mark.parametrize(
+        ("rest", "said"),
+        [
+            ('{"text": "b"} {"text": "c"}]', "found '{', expected ',' or ']'"),
+            ('{"text": "b"}', "found the end of the file, expected ',' or ']'"),
+            ('{"text": "b', "found invalid JSON (Unterminated string"),
+            ("{'text': 1}" + " " * 99 + "]", "found invalid JSON (Expecting property name"),
+            ('{"body": "b"}]', "no field 'text', found body"),
+            ("5]", "expected a JSON object"),
+        ],
+    )
+    def test_a_fault_in_a_json_array_is_named_with_its_line(self, tmp_path: Path, rest: str, said: str) -> None:
+        with pytest.raises(InvalidData, match=r"a\.jsonl: line 4: ") as caught:
+            read(write(tmp_path / "a.jsonl", f'[{{\n"text": "a"\n}},\n{rest}'.encode()))
+        assert said in str(caught.value)
+
+    def test_the_memory_for_a_json_array_is_that_of_a_record(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("dcnr.adapters.text.documents.RECORD_BYTES_MOST", 1000)
+        monkeypatch.setattr("dcnr.adapters.text.documents.READ_BYTES", 100)
+        assert len(read(write(tmp_path / "a.jsonl", json.dumps([{"text": "one"}] * 1000).encode()))) == 1000
+        with pytest.raises(InvalidData, match=r"line 1: found a record of [\d,]+ characters or more"):
+            read(write(tmp_path / "a.jsonl", json.dumps([{"text": "x" * 5000}]).encode()))
+
+    def test_the_letter_case_of_the_field_may_differ(self, tmp_path: Path) -> None:
+        assert read(write(tmp_path / "a.jsonl", b'{"Text": "one"}\n{"TEXT": "no", "text": "two"}')) == ["one", "two"]
+        parquet.write_table(pa.table({"BODY": ["one"]}), tmp_path / "a.parquet")
+        assert read(tmp_path / "a.parquet", text_field="body") == ["one"]
 
     def test_half_a_pair_of_surrogates_can_be_replaced(self, tmp_path: Path) -> None:
         corpus = Corpus([write(tmp_path / "a.jsonl", b'{"text": "a\\ud800b"}')], invalid_utf8="replace")
@@ -266,7 +310,7 @@ class TestRecords:
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        ('[\n  {"text": "one"}\n]', "an array of records: save each on a line of its own"),
+        ('[\n  {"text": "one"}\n]', "an array of records: give the file the extension .jsonl"),
         ('{"text": "one"}\n{"text": "two"}\n', "one record on each line: give the file the extension .jsonl"),
     ],
 )

@@ -33,6 +33,7 @@ def test_labels_get_the_numbers_that_the_network_has_learned(tmp_path: Path) -> 
     expected = {"x": [[5.5, 2, 2], [6, 0, 0]]}
     assert read(new, x="size..grade") == read(new, x=["size", "color", "grade"]) == expected
     assert read(new, ["price"], x="size..price") == expected
+    assert read(new, ["PRICE"], x="Size..Price") == expected
     assert read(new, x="size", grade="grade") == {"x": [5.5, 6], "grade": [2, 0]}
     parquet.write_table(
         pa.table({"size": [5.5, 6], "color": ["red", "blue"], "grade": [3, 1]}), tmp_path / "new.parquet"

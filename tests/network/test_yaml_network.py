@@ -239,3 +239,33 @@ def test_a_character_that_is_not_allowed_has_its_place(character: str) -> None:
         load_network(f"name: x\nnodes:\n- {{id: a{character}, type: relu}}\n")
     said = f"line 3, column 9: found malformed YAML (character {character!r} is not allowed), expected a model file"
     assert caught.value.problems == (said,)
+
+
+@pytest.mark.parametrize(
+    ("written", "pasted", "line", "said"),
+    [
+        ("name: my", "name:\u00a0my", 1, "U+00A0 (no-break space): replace it by a normal space"),
+        ("    type: layernorm", "\u00a0\u00a0\u00a0\u00a0type: layernorm", 12, "U+00A0"),
+        ("eps: 1e-5", "eps:\u202f1e-5", 13, "U+202F (narrow no-break space)"),
+        ("type: layernorm", "type: layer\u200bnorm", 12, "U+200B (zero width space): delete it"),
+        ("my-network", '"my #\u00a0network"', 1, "U+00A0"),
+        ("precision", "\u00adprecision", 2, "U+00AD (soft hyphen)"),
+        ("    type: layernorm", "\ttype: layernorm", 12, "a tab: indent with spaces"),
+    ],
+)
+def test_an_invisible_character_is_the_only_problem_that_is_named(
+    written: str, pasted: str, line: int, said: str
+) -> None:
+    with pytest.raises(InvalidNetwork) as caught:
+        load_network(FILE.replace(written, pasted, 1) + "# A\u00a0remark.\n")
+    (problem,) = caught.value.problems
+    assert problem.startswith(f"line {line}, ")
+    assert said in problem
+
+
+def test_an_invisible_character_that_does_no_harm_is_not_blamed() -> None:
+    text = FILE.replace("my-network", "my-network  # A\u00a0remark.")
+    assert load_network(text).name == "my-network"
+    with pytest.raises(InvalidNetwork) as caught:
+        load_network(text.replace("type: layernorm", "type: layernrom"))
+    assert "invisible" not in str(caught.value)

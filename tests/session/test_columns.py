@@ -66,6 +66,10 @@ def test_a_named_column_is_read_or_missing() -> None:
         chosen(graph.definition(), NOISE, X, Y)
 
 
+def test_an_option_finds_a_column_in_another_letter_case() -> None:
+    assert chosen(written(), NOISE, X, Y, wanted={"x": "Noise"}).columns == (("x", "noise"),)
+
+
 @pytest.mark.parametrize("through_a_file", [False, True])
 def test_templates_name_their_columns(through_a_file: bool) -> None:
     mask, ids, labels = (Column(name=n, dtype="int64", shape=(8,)) for n in ("attention_mask", "input_ids", "labels"))

@@ -23,6 +23,7 @@ from dcnr.network.analysis import analyse
 from dcnr.network.checks import MORE
 from dcnr.network.decoding import decoded, undecodable
 from dcnr.network.graph import UNSAID, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
+from dcnr.network.invisible import cleaned
 from dcnr.network.memory import mb
 from dcnr.network.types import cut, nearest, takes_text
 
@@ -57,18 +58,29 @@ def load_analysed(source: Path | str) -> Network:
     :class:`~dcnr.errors.UsageError` if the file cannot be read.
     """
     file = source.name if isinstance(source, Path) else ""
-    reading = _Reading(file)
-    definition = reading.definition(_text(source))
-    problems = reading.problems
-    network: Network | None = None
-    if definition is not None:
-        try:
-            network = analyse(definition)
-        except InvalidNetwork as error:
-            problems.extend(error.problems)
+    text = _text(source)
+    network, problems = _analysed(text, file)
+    if problems:
+        visible, invisibles = cleaned(text, in_strings=True)  # No text of a model may have them.
+        if invisibles:  # They replace the problems that follow from them.
+            causes = invisibles[: LIMITS.network_problems]
+            problems = [f"{Position(file=file, line=one.line, column=one.column)}: {one.problem}" for one in causes]
+            problems += _analysed(visible, file)[1]
     if problems or network is None:
         raise InvalidNetwork(_sorted(problems, file))
     return network
+
+
+def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
+    """The model of a text, and its problems."""
+    reading = _Reading(file)
+    definition = reading.definition(text)
+    if definition is None:
+        return None, reading.problems
+    try:
+        return analyse(definition), reading.problems
+    except InvalidNetwork as error:
+        return None, [*reading.problems, *error.problems]
 
 
 def dump_network(definition: Definition) -> str:
@@ -160,6 +172,8 @@ class _Reading:
             mark = getattr(error, "problem_mark", None)
             reason = getattr(error, "problem", None) or getattr(error, "reason", None) or "unreadable"
             at = None if mark is None else self._position(mark)
+            if mark is not None and text[mark.index : mark.index + 1] == "\t":
+                reason = "a tab: indent with spaces"
             self._note(at, f"found malformed YAML ({reason}), expected a model file")
             return None
         self._note(None if root is None else root.at, "found no mapping, expected a model file")

@@ -170,15 +170,22 @@ def read(path: Path, contexts: Contexts) -> Layer:
     import tomllib
 
     from dcnr.network.decoding import decoded, undecodable
+    from dcnr.network.invisible import cleaned
 
     try:
         text = decoded(path.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")
         document = tomllib.loads(text)
     except UnicodeDecodeError as error:
         raise ConfigError(f"config file {path} cannot be read: {undecodable(error)}") from error
-    except (OSError, tomllib.TOMLDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else error
-        raise ConfigError(f"config file {path} cannot be read: {reason}") from error
+    except OSError as error:
+        raise ConfigError(f"config file {path} cannot be read: {error.strerror}") from error
+    except tomllib.TOMLDecodeError as error:
+        # TOML allows invisible characters only in comments and strings. The parser stops at the first one that is elsewhere.
+        invisibles = cleaned(text)[1]
+        if any(f"(at line {one.line}," in str(error) for one in invisibles):
+            causes = (f"{path}, line {one.line}, column {one.column}: {one.problem}" for one in invisibles)
+            raise ConfigError("\n".join(causes)) from error
+        raise ConfigError(f"config file {path} cannot be read: {error}") from error
     # Whatever name a table has, its values are for both.
     shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}
     shared |= {first: shared[name] for name, first in FIRST_NAMES.items()}

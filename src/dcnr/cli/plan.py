@@ -45,14 +45,33 @@ SMALL_S = 5e-3
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
     """Read PNodes from a file: a list of entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
+    from dcnr.network.decoding import decoded
+    from dcnr.network.invisible import cleaned
+
+    try:
+        text = decoded(file.read_bytes())
+    except (OSError, UnicodeDecodeError) as error:
+        raise UsageError(f"{file}: {error}") from error
+    try:
+        return _parse_pnodes(file, text)
+    except UsageError as error:
+        visible, invisibles = cleaned(text)
+        if not invisibles:
+            raise
+        _parse_pnodes(file, visible)  # Its errors have another cause.
+        causes = (f"{file}, line {one.line}, column {one.column}: {one.problem}" for one in invisibles)
+        raise UsageError("\n".join(causes)) from error
+
+
+def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
     import yaml
 
     from dcnr.ids import PeerId
     from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate
 
     try:
-        entries = yaml.safe_load(file.read_text())
-    except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
+        entries = yaml.safe_load(text)
+    except (ValueError, RecursionError, yaml.YAMLError) as error:
         raise UsageError(f"{file}: {' '.join(str(error).split())}") from error
     if not isinstance(entries, list) or not entries:
         raise UsageError(f"{file}: expected a list of {{name, memory, gflops}}")

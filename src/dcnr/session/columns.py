@@ -7,10 +7,10 @@ that differs from the names in the network file. Everything that computes the se
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from shlex import quote
-from unicodedata import normalize
+from unicodedata import category, normalize
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.network.analysed import Network
@@ -35,6 +35,25 @@ class Choice:
     """For ``Recipe.columns``."""
     remarks: tuple[str, ...]
     """A text for users about each column that was chosen although neither the file nor the user names it."""
+
+
+def spelled(name: str, names: Collection[str]) -> str:
+    """The one of ``names`` that a user means by the name of a column or field; ``name`` itself if none or several can be meant.
+
+    An exact match wins. Otherwise, Unicode normalization, letter case, the kind of spaces and invisible characters may differ.
+    """
+    if name in names:
+        return name
+    for form in (lambda text: normalize("NFC", text), _folded):
+        wanted = form(name)
+        if found := [other for other in names if form(other) == wanted]:
+            return found[0] if len(found) == 1 else name
+    return name
+
+
+def _folded(name: str) -> str:
+    visible = "".join(character for character in name if category(character) != "Cf")
+    return " ".join(normalize("NFC", visible.casefold()).split())
 
 
 def reading(network: Network, columns: Pairs) -> Network:
@@ -164,13 +183,13 @@ def choose(
     ``wanted`` that the network does not have.
     """
     names, has = [column.name for column in columns], described(source, columns)
-    spelled = {normalize("NFC", name): name for name in names}
+    composed = {normalize("NFC", name): name for name in names}
 
     def known(column: str) -> str:
         """The dataset's name for a column, because the same letters can be spelled in two ways."""
-        return spelled.get(normalize("NFC", column), column)
+        return composed.get(normalize("NFC", column), column)
 
-    wanted = {name: known(column) for name, column in wanted.items()}
+    wanted = {name: spelled(column, names) for name, column in wanted.items()}
     _check_wanted(definition, names, has, wanted)
     inputs: dict[str, InputSpec] = {}
     for entry in definition.inputs:

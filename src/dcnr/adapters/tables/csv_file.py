@@ -59,10 +59,7 @@ def read_csv(path: Path, options: TableOptions) -> Contents:
             except AnotherDialect as found:
                 dialect = replace(dialect, **found.changes)
     except UnicodeDecodeError as error:
-        raise InvalidData(
-            f"{path}: cannot be read: {error}; it is neither UTF-8 nor UTF-16; save it as UTF-8 (a spreadsheet "
-            "offers 'CSV UTF-8', or the encoding, when it saves)"
-        ) from error
+        raise InvalidData(f"{path}: cannot be read: {error}; the file is damaged or incomplete") from error
 
 
 def names_in(path: Path, classes: Collection[str]) -> tuple[str, ...]:

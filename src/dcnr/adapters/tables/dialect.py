@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import re
 from collections import Counter
@@ -12,6 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from dcnr.adapters.tables.encoding import UTF8, WINDOWS, encoding_of
 from dcnr.adapters.tables.series import composed
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
@@ -24,12 +24,6 @@ LINE_CHARACTERS_MOST = 16 << 20
 """Longer lines do not belong to a table. Reading them would take memory without limit."""
 TITLES_MOST = 20
 """The header is among this number of rows."""
-ENCODINGS = (
-    # The mark of UTF-16 is the beginning of that of UTF-32.
-    *((codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32")),
-    *((codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16")),
-)
-"""Byte order marks."""
 _OTHER_KINDS = {
     b"PK\x03\x04": "an Excel workbook (xlsx) or another zip archive: open it in a spreadsheet and save it as 'CSV UTF-8'",
     b"\xd0\xcf\x11\xe0": "an old Excel workbook (xls): open it in a spreadsheet and save it as 'CSV UTF-8'",
@@ -74,7 +68,11 @@ class Dialect:
     def notes(self) -> tuple[str, ...]:
         """What differs from a plain csv."""
         found = []
-        if self.encoding != "utf-8-sig":
+        if self.encoding == WINDOWS:
+            found.append(
+                "Windows-1252 (assumed, because it is not UTF-8; if letters are wrong, save the file as UTF-8)"
+            )
+        elif self.encoding != UTF8:
             found.append(self.encoding.upper())
         if self.separator != ",":
             found.append(f"separated by {SEPARATORS.get(self.separator, repr(self.separator))}")
@@ -122,15 +120,7 @@ def _encoding(path: Path) -> str:
     for begin, told in _OTHER_KINDS.items():
         if start.startswith(begin) or start.lstrip().lower().startswith(begin):
             raise InvalidData(f"{path}: not a csv but {told}")
-    for mark, encoding in ENCODINGS:
-        if start.startswith(mark):
-            return encoding
-    # The names of columns are mostly ASCII, which is every second byte of UTF-16.
-    if start[1::2].count(0) > len(start) / 4 and not start[::2].count(0):
-        return "utf-16-le"
-    if start[::2].count(0) > len(start) / 4 and not start[1::2].count(0):
-        return "utf-16-be"
-    return "utf-8-sig"
+    return encoding_of(path, start)
 
 
 Row = tuple[int, list[str]]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
@@ -12,13 +13,15 @@ import numpy as np
 import psutil
 from numpy.typing import NDArray
 
+from dcnr.adapters.tables import csv_file, numpy_files, parquet
 from dcnr.adapters.tables.advice import alike, left_out
 from dcnr.adapters.tables.cells import UnclearNumber
 from dcnr.adapters.tables.combined import combined, sources
 from dcnr.adapters.tables.csv_file import read_csv
+from dcnr.adapters.tables.dialect import dialect_of
 from dcnr.adapters.tables.numpy_files import UNREADABLE, read_numpy, unreadable
 from dcnr.adapters.tables.parquet import read_parquet, uncompressed_bytes
-from dcnr.adapters.tables.series import MISSING_REMEDY, Arrays, Contents, Series, TableOptions, numbered
+from dcnr.adapters.tables.series import MISSING_REMEDY, Arrays, Contents, Series, TableOptions, composed, numbered
 from dcnr.dataservice.file_kinds import NUMPY, PARQUET, SEPARATED
 from dcnr.errors import InvalidData
 from dcnr.network.types import fewer
@@ -56,13 +59,40 @@ def read_tables(parts: Sequence[Sequence[Path]], options: TableOptions | None = 
     that cannot be read, differs from those before it or does not fit its dtype, and :class:`UsageError` for a missing library
     and for options about unknown columns.
     """
+    paths = [path for files in parts for path in files]
     options = options or TableOptions()
-    _check_memory([path for files in parts for path in files], options)
-    contents = _all_contents([path for files in parts for path in files], options)
+    if options != TableOptions():
+        options = options.spelled_as(dict.fromkeys(name for path in paths for name in _nameable(path)))
+    _check_memory(paths, options)
+    contents = _all_contents(paths, options)
     labelled = {name for path, content in contents.items() for name in _with_labels(path, content, options)}
     if known := tuple(name for name in options.labels if name in labelled.difference(options.classes)):
         return read_tables(parts, replace(options, classes=(*options.classes, *known)))
     return joined(parts, [[contents[path] for path in files] for files in parts], options)
+
+
+def column_names(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
+    """The names of the arrays or columns. ``labelled``: columns of classes, which are no elements of another one.
+
+    Raises :class:`InvalidData` if the file cannot be read.
+    """
+    kind = path.suffix.lower()
+    try:
+        if kind in SEPARATED:
+            return csv_file.names_in(path, labelled)
+        if kind in PARQUET:
+            return parquet.names_in(path)
+        return (path.stem,) if kind == ".npy" else numpy_files.names_in(path)
+    except (MemoryError, *UNREADABLE) as error:
+        raise unreadable(path, error) from error
+
+
+def _nameable(path: Path) -> Iterator[str]:
+    """The columns that options can name. In a csv, these are also the elements of a column, which may have classes."""
+    with suppress(InvalidData, *UNREADABLE):  # Reading the file reports it.
+        yield from map(composed, column_names(path))
+        if path.suffix.lower() in SEPARATED:
+            yield from dialect_of(path).header
 
 
 def _with_labels(path: Path, contents: Contents, options: TableOptions) -> Iterator[str]:

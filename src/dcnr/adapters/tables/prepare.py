@@ -184,6 +184,7 @@ def prepare_tables(
 def table_of(arrays: Mapping[str, ArrayLike], options: TableOptions) -> Table:
     """Apply ``options`` to arrays as to the columns of a file."""
     named = {composed(name): values for name, values in arrays.items()}
+    options = options.spelled_as(named)
     options.check_names(named)
     series: dict[str, Series] = {}
     for name, given in named.items():

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
-from dcnr.adapters.tables import csv_file, numpy_files, parquet
+from dcnr.adapters.tables import numpy_files
 from dcnr.adapters.tables.combined import combined, sources
-from dcnr.adapters.tables.files import read_table
-from dcnr.adapters.tables.series import DROP_REMEDY, MISSING_REMEDY, Arrays, TableOptions
+from dcnr.adapters.tables.files import column_names, read_table
+from dcnr.adapters.tables.series import DROP_REMEDY, MISSING_REMEDY, Arrays, TableOptions, spelled_keys, spelled_part
 from dcnr.dataservice.file_kinds import PARQUET, SEPARATED
 from dcnr.errors import InvalidData, UsageError
 
@@ -22,19 +22,13 @@ def names_in(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
 
     Raises :class:`UsageError` if there is no such file, and :class:`InvalidData` if it has neither arrays nor a table.
     """
-    kind = path.suffix.lower()
     if not path.is_file():
         raise UsageError(f"input file not found: {path}")
-    if kind not in KINDS:
+    if path.suffix.lower() not in KINDS:
         raise InvalidData(
             f"{path}: expected a {ARRAYS} file with an array for every input, or a table in {', '.join(KINDS[1:])}"
         )
-    try:
-        if kind in SEPARATED:
-            return csv_file.names_in(path, labelled)
-        return parquet.names_in(path) if kind in PARQUET else numpy_files.names_in(path)
-    except (MemoryError, *numpy_files.UNREADABLE) as error:
-        raise numpy_files.unreadable(path, error) from error
+    return column_names(path, labelled)
 
 
 def read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseColumns) -> Arrays:
@@ -46,6 +40,8 @@ def read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseC
     """
     names = names_in(path, labels)
     columns, alone = choose(names)
+    columns = {name: [spelled_part(part, names) for part in parts] for name, parts in columns.items()}
+    alone, labels = [spelled_part(name, names) for name in alone], spelled_keys(labels, names)
     try:
         made = sources(columns, names, alone=alone)
     except InvalidData as error:

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.network.types import nearest
+from dcnr.session.columns import RANGE, spelled
 from dcnr.session.dataset import listed
 
 Arrays = dict[str, NDArray[np.generic]]
+_Value = TypeVar("_Value")
 
 DTYPES = ("float32", "float64", "int64")
 """Dtypes of a dataset, which a caller may request for a column."""
@@ -55,6 +57,18 @@ MISSING_REMEDY = f"{DROP_REMEDY}, `--missing zero` puts 0 in their place, `--wit
 def composed(text: str) -> str:
     """The composed spelling (NFC) of a name or label. Programs write the same letters in two ways."""
     return text if text.isascii() else unicodedata.normalize("NFC", text)
+
+
+def spelled_part(part: str, names: Collection[str]) -> str:
+    """The name of a column, or a range of columns, as ``names`` spell it (:func:`~dcnr.session.columns.spelled`)."""
+    whole = spelled(part, names)
+    return whole if whole in names else RANGE.join(spelled(end, names) for end in part.split(RANGE))
+
+
+def spelled_keys(by_column: Mapping[str, _Value], names: Collection[str]) -> dict[str, _Value]:
+    """A mapping with its keys as ``names`` spell them. Of two keys that mean one column, the exact one wins."""
+    exact = {name: value for name, value in by_column.items() if name in names}
+    return {spelled(name, names): value for name, value in by_column.items()} | exact
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +112,20 @@ class TableOptions:
             raise UsageError(f"column {both[0]!r} is both selected and left out")
         if unread := [n for n in (*self.dtypes, *self.classes) if n not in self.columns and not self.reads(n)]:
             raise UsageError(f"column {unread[0]!r} has a dtype or classes, but is left out")
+
+    def spelled_as(self, names: Collection[str]) -> TableOptions:
+        """The same options with the names of columns as a file spells them, so that ``species`` finds ``SPECIES``."""
+        with_made = dict.fromkeys((*names, *self.columns))
+        return replace(
+            self,
+            dtypes=spelled_keys(self.dtypes, with_made),
+            classes=tuple(spelled(name, names) for name in self.classes),
+            only=tuple(spelled(name, names) for name in self.only),
+            without=tuple(spelled(name, names) for name in self.without),
+            columns={name: tuple(spelled_part(part, names) for part in parts) for name, parts in self.columns.items()},
+            named=tuple(spelled(name, with_made) for name in self.named),
+            labels=spelled_keys(self.labels, names),
+        )
 
     @property
     def alone(self) -> tuple[str, ...]:
@@ -193,12 +221,12 @@ def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
     whole numbers, else as text. Spellings of missing values are no labels.
 
     pandas writes the labels 1 and 2 as 1.0 and 2.0 if one was missing, so these are the same."""
-    spelled = [found[1] if (found := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
-    order = sorted({label for label in spelled if label.lower() not in MISSING_TEXTS})
+    written = [found[1] if (found := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
+    order = sorted({label for label in written if label.lower() not in MISSING_TEXTS})
     if all(map(_WHOLE.fullmatch, order)):
         order.sort(key=int)
     number = {label: position for position, label in enumerate(order)}
-    values = np.array([number.get(label, -1) for label in spelled], dtype=np.int64)[codes]
+    values = np.array([number.get(label, -1) for label in written], dtype=np.int64)[codes]
     missing = values < 0
     return Series(values=np.where(missing, 0, values), missing=missing if missing.any() else None, labels=tuple(order))
 

@@ -16,14 +16,18 @@ import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
+from dcnr.adapters.text import json_array
 from dcnr.adapters.text.chats import told_of_chat
 from dcnr.adapters.text.recognizing import has_control, other_kind, structure, unmarked
 from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.errors import InvalidData, UsageError
 from dcnr.network.decoding import MARKS
+from dcnr.network.invisible import name_at
+from dcnr.session.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
 """Documents are read in pieces of this length."""
@@ -210,26 +214,42 @@ class Corpus:
     # --- records -------------------------------------------------------------------------------------------
 
     def _records(self, path: Path) -> Generator[Piece]:
-        field = self.text_field or TEXT_FIELD
-        for number, line in enumerate(self._lines(path), 1):
-            if not line.strip():
-                continue
+        """Of a file with a record on each line, or with a JSON array of records, which people give the same extension."""
+        texts = self._decoded(path)
+        first = next(texts).removeprefix("\ufeff")
+        is_array, parts = bool(json_array.BEGINNING.match(first)), chain((first,), texts)
+        records = json_array.elements(path, parts, RECORD_BYTES_MOST) if is_array else self._json_lines(path, parts)
+        wanted = self.text_field or TEXT_FIELD
+        for number, record in records:
             where = f"{path}: line {number}"
-            try:
-                record = json.loads(line.removeprefix("\ufeff") if number == 1 else line)
-            except (ValueError, RecursionError) as error:
-                raise InvalidData(f"{where}: found {line[:40]!r}, expected one JSON object a line: {error}") from error
             if not isinstance(record, dict):
-                raise InvalidData(f"{where}: found {line[:40]!r}, expected a JSON object with a field {field!r}")
-            if not isinstance(record.get(field), str) and (told := told_of_chat(path, record, field)):
+                found = json.dumps(record, ensure_ascii=False)[:40]
+                raise InvalidData(f"{where}: found {found!r}, expected a JSON object with a field {wanted!r}")
+            field = spelled(wanted, record)
+            if not isinstance(record.get(field), str) and (told := told_of_chat(path, record, field, is_array)):
                 raise InvalidData(f"{where}: {told}")
             if field not in record:
                 raise InvalidData(f"{where}: {_no_field(field, list(record))}; tables are read from csv and parquet")
             yield from self._of_record(where, field, record[field])
 
-    def _lines(self, path: Path) -> Iterator[str]:
+    def _json_lines(self, path: Path, texts: Iterable[str]) -> Iterator[tuple[int, object]]:
+        """The value of each line that is not empty, with the number of the line."""
+        for number, line in enumerate(self._lines(path, texts), 1):
+            if not line.strip():
+                continue
+            try:
+                record = json.loads(line)
+            except (ValueError, RecursionError) as error:
+                found = name_at(line, getattr(error, "pos", len(line))) or repr(line[:40])
+                reason = "`jq -c . FILE` writes each record on one line" if line.strip() == "{" else error
+                raise InvalidData(
+                    f"{path}: line {number}: found {found}, expected one JSON object a line: {reason}"
+                ) from error
+            yield number, record
+
+    def _lines(self, path: Path, texts: Iterable[str]) -> Iterator[str]:
         line = ""
-        for text in self._decoded(path):
+        for text in texts:
             first, *others = text.split("\n")
             line += first  # Python extends it in place.
             if sys.getsizeof(line) > RECORD_BYTES_MOST:
@@ -241,7 +261,6 @@ class Corpus:
         yield line
 
     def _parquet(self, path: Path) -> Generator[Piece]:
-        field = self.text_field or TEXT_FIELD
         try:
             import pyarrow
             from pyarrow import parquet
@@ -251,6 +270,7 @@ class Corpus:
         try:
             # Without a buffer, a whole group of rows would be in memory.
             with parquet.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as table:
+                field = spelled(self.text_field or TEXT_FIELD, table.schema_arrow.names)
                 if field not in table.schema_arrow.names:
                     raise InvalidData(f"{path}: {_no_field(field, table.schema_arrow.names)}")
                 row, rows = 0, table.metadata.num_rows

@@ -85,7 +85,7 @@ def _is_common(character: str) -> bool:
 def structure(text: str) -> tuple[str, str]:
     """What the beginning of a text file looks like if it is more than text, and how to add it as that; else two ''."""
     if _ARRAY.match(text):
-        return "an array of records", "save each on a line of its own, in a file with the extension .jsonl"
+        return "an array of records", "give the file the extension .jsonl"
     if _LINES.match(text):
         return "one record on each line", "give the file the extension .jsonl"
     if _OBJECT.match(text):

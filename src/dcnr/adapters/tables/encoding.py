@@ -1,0 +1,81 @@
+"""Detects the encoding of a csv or tsv file: a form of Unicode, or Windows-1252, in which Excel saves 'CSV' in Western countries."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from functools import partial
+from pathlib import Path
+
+from dcnr.errors import InvalidData
+
+UTF8, WINDOWS = "utf-8-sig", "cp1252"
+MARKS = (
+    # The mark of UTF-16 is the beginning of that of UTF-32.
+    *((codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32")),
+    *((codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16")),
+)
+"""Byte order marks."""
+READ_BYTES = 1 << 20
+_NOT_WINDOWS = bytes([*range(0x09), *range(0x0E, 0x1A), 0x81, 0x8D, 0x8F, 0x90, 0x9D])
+"""Control characters that text does not have, and the bytes to which Windows-1252 assigns no character."""
+_WESTERN_UTF8 = re.compile(rb"\xc3[\x80-\xbf]|\xe2[\x80-\x82][\x80-\xbf]|\xef\xbb\xbf")
+"""Accented letters, punctuation and the byte order mark in UTF-8. In Windows-1252 they would be sequences that no language has."""
+_HIGH_RUN = re.compile(rb"[\x80-\xff]+")
+_WESTERN_RUN_MOST = 3
+"""Western words have few letters outside of ASCII in a row. Words of other scripts consist of nothing else."""
+
+
+def encoding_of(path: Path, start: bytes) -> str:
+    """The name of the codec for a file that begins with ``start``. Raises :class:`InvalidData` if no supported one is plausible."""
+    for mark, encoding in MARKS:
+        if start.startswith(mark):
+            return encoding
+    # The names of columns are mostly ASCII, which is every second byte of UTF-16.
+    if start[1::2].count(0) > len(start) / 4 and not start[::2].count(0):
+        return "utf-16-le"
+    if start[::2].count(0) > len(start) / 4 and not start[1::2].count(0):
+        return "utf-16-be"
+    invalid = _first_invalid(path)
+    if invalid is None:
+        return UTF8
+    if _may_be_windows(path):
+        return WINDOWS
+    line, byte = invalid
+    raise InvalidData(
+        f"{path}: line {line}: found the byte {byte:#04x}, which is not UTF-8, and the file is not in Windows-1252 either: save it "
+        "as UTF-8 (a spreadsheet offers 'CSV UTF-8', or the encoding, when it saves)"
+    )
+
+
+def _first_invalid(path: Path) -> tuple[int, int] | None:
+    """Line and value of the first byte that is not valid UTF-8."""
+    line, data = 1, b""
+    with path.open("rb") as file:
+        while data := data + (more := file.read(READ_BYTES)):
+            try:
+                _, used = codecs.utf_8_decode(data, "strict", not more)
+            except UnicodeDecodeError as error:
+                return line + data.count(b"\n", 0, error.start), data[error.start]
+            line, data = line + data.count(b"\n"), data[used:]
+    return None
+
+
+def _may_be_windows(path: Path) -> bool:
+    """Whether a file that is not UTF-8 is plausible in Windows-1252, unlike damaged UTF-8, text in other scripts and binary data."""
+    western = other = 0
+    with path.open("rb") as file:
+        for data in iter(partial(file.read, READ_BYTES), b""):
+            if len(data.translate(None, _NOT_WINDOWS)) < len(data):
+                return False
+            if data.isascii():
+                continue
+            if _WESTERN_UTF8.search(data):
+                return False
+            for run in _HIGH_RUN.findall(data):
+                # A run that is valid UTF-8 indicates a file in that encoding with some damaged bytes.
+                if len(run) > _WESTERN_RUN_MOST or len(run.decode(errors="ignore").encode()) == len(run):
+                    other += len(run)
+                else:
+                    western += len(run)
+    return western > other
