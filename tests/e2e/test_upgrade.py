@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -23,12 +24,17 @@ from tests.released import SOURCES
 
 @pytest.mark.trial
 @pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("first", "later", "options"),
+    [("d1bf0d3", "da49331", ()), ("20ec03c", "20ec03c", ("--gradient-bits", "8", "--delay", "1"))],
+    ids=["pipeline-parallel from 0.1", "data-parallel from 0.2"],
+)
 def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    first: str, later: str, options: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its orchestrator goes through all of them. At first, it has a PNode of each."""
-    for release, source in SOURCES.items():
-        with tarfile.open(source) as archive:
+    """Its orchestrator goes through both releases. At first, it has a PNode of each."""
+    for release in {first, later}:
+        with tarfile.open(SOURCES[release]) as archive:
             archive.extractall(tmp_path / release, filter="data")
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     np.savez(tmp_path / "data.npz", tokens=tokens[:, :-1], targets=tokens[:, 1:])
@@ -43,7 +49,6 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
             released.setattr("dcnr.runtime.forks.can_fork", lambda: False)  # The first release cannot.
             yield
 
-    first, later = SOURCES
     orchestrator = ("orchestrator", "--listen", "127.0.0.1:0", "--store", str(processes.store), "--insecure")
     try:
         with of(first):
@@ -56,7 +61,9 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
         with of(first):
             train = [sys.executable, "-m", "dcnr.cli.main", "train", str(tmp_path / "model.yaml"), "--data"]
             train += [str(tmp_path / "data.npz"), "--steps", str(ENDLESS), "--batch-size", "4", "--microbatches", "2"]
-            subprocess.run([*train, "--network", address, "--detach"], check=True, capture_output=True, timeout=60)
+            subprocess.run(
+                [*train, *options, "--network", address, "--detach"], check=True, capture_output=True, timeout=60
+            )
 
         def replace_orchestrator() -> None:
             nonlocal served
@@ -71,9 +78,10 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
             run = client.session(client.sessions()[0].session)
             following = Following(run)
             following.until_further_step()
-            with of(later):
-                replace_orchestrator()
-            following.until_further_step()
+            if later != first:
+                with of(later):
+                    replace_orchestrator()
+                following.until_further_step()
             replace_orchestrator()
             for old in pnodes:
                 following.until_further_step()
@@ -82,9 +90,29 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
                 old.reap(60)
                 new = processes.start(old.name, *pnode)
                 assert new.peer == old.peer, "the home keeps its id"
+                wait_for_nodes(client, 2)
+                assert len({node.capabilities.numeric_class for node in client.nodes()}) == 1
             following.until_further_step()
             following.suspend()
             verified = CliRunner().invoke(app, ["session", "verify", run.id, "--network", address])
             assert verified.exit_code == 0, verified.output
     finally:
         processes.end()
+
+
+@pytest.mark.trial
+def test_pnodes_of_version_0_2_have_the_same_serving_classes(tmp_path: Path) -> None:
+    """Otherwise, old and new PNodes could not continue or audit each other's responses during an upgrade."""
+    with tarfile.open(SOURCES["20ec03c"]) as archive:
+        archive.extractall(tmp_path, filter="data")
+    program = (
+        "from dcnr.adapters.torch.serving import serving_class as module\n"
+        "print(module.__file__)\n"
+        "print([module.find_kernels(precision).serving_class for precision in module.PRECISIONS])"
+    )
+    (old_file, old), (new_file, new) = (
+        subprocess.check_output([sys.executable, "-c", program], env=os.environ | path, text=True).splitlines()
+        for path in ({"PYTHONPATH": str(tmp_path / "src")}, {})
+    )
+    assert old_file != new_file
+    assert old == new

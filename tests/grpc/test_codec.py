@@ -19,7 +19,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.adapters.grpc.codec import MESSAGE_CLASSES, from_proto, parse, proto_class, to_proto
-from dcnr.adapters.grpc.generated import link_pb2, messages_pb2, services_pb2
+from dcnr.adapters.grpc.generated import group_pb2, link_pb2, messages_pb2, reachability_pb2, relay_pb2, services_pb2
 from dcnr.adapters.grpc.link import chunk_frame, control_frame
 from dcnr.errors import WireError
 from dcnr.ids import Incarnation
@@ -185,7 +185,7 @@ def test_a_chunk_is_what_protobuf_itself_would_write(data: bytes, begins: bool) 
 
 def _described() -> descriptor_pb2.FileDescriptorSet:
     files = descriptor_pb2.FileDescriptorSet()
-    for module in (messages_pb2, link_pb2, services_pb2):
+    for module in (messages_pb2, link_pb2, services_pb2, group_pb2, reachability_pb2, relay_pb2):
         module.DESCRIPTOR.CopyToProto(files.file.add())
     return files
 

@@ -1,9 +1,19 @@
-"""What programs, stores and peers of the first release (commit ``d1bf0d3``) rely on, as that release wrote it.
+"""What programs, stores and peers of the released commits ``d1bf0d3``, ``da49331`` and ``20ec03c`` rely on, as those commits wrote it.
 
-``surface.txt``: its public names. ``store-format-1.tar.gz``: a store with a finished and a suspended session, their dataset
-and network; ``store-format-1.json``: sha256 of their weights. ``messages.json``: requests of its clients and of a PNode, as
-they are on the wire. ``source.tar.xz``: its package, to run its processes, and ``source-da49331.tar.xz`` that of a later
-release. None of these files ever changes.
+Of ``d1bf0d3``, the first release:
+
+- ``store-format-1.tar.gz``: a store with a finished and a suspended session, their dataset and network; ``store-format-1.json``: sha256
+  of their weights.
+- ``messages.json``: requests of its clients and of a PNode, as they are on the wire.
+
+Of ``20ec03c``, version 0.2.0, which offers everything that the earlier ones did:
+
+- ``surface.txt``: its public names; ``surface-node-types.txt``: those that ``docs/own-node-types.md`` imports.
+- ``routes.json``: the form of its gateway's responses (:mod:`.routes`).
+- ``store-20ec03c.tar.gz`` and ``.json``: a store with a finished session, its promoted release, and a suspended data-parallel session
+  with a delay that began with that release.
+
+``source*.tar.xz`` are the packages of all three, to run their processes. Nothing is ever removed from these files.
 """
 
 from __future__ import annotations
@@ -19,7 +29,11 @@ from dcnr.protocol import messages as m
 FOLDER = Path(__file__).parent
 SURFACE = FOLDER / "surface.txt"
 STORE = FOLDER / "store-format-1.tar.gz"
-SOURCES = {"d1bf0d3": FOLDER / "source.tar.xz", "da49331": FOLDER / "source-da49331.tar.xz"}
+SOURCES = {
+    "d1bf0d3": FOLDER / "source.tar.xz",
+    "da49331": FOLDER / "source-da49331.tar.xz",
+    "20ec03c": FOLDER / "source-20ec03c.tar.xz",
+}
 WEIGHTS: dict[str, str] = json.loads((FOLDER / "store-format-1.json").read_text())
 """By session; the finished one first."""
 CATALOGUE = "6fdd41d3f882d2112ef687ce7d5fcda6abd82096e28370d395bd7b5560f92835"

@@ -1,4 +1,4 @@
-"""A store of the first release is opened, served and trained on, by processes that know a node type that it did not."""
+"""Stores of released versions are opened, served and trained on."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.log import record_key
 from tests.adapters.test_node_packages import install
-from tests.released import STORE, WEIGHTS, requests
+from tests.released import FOLDER, STORE, WEIGHTS, requests, routes
 
 
 def digest(state: Mapping[str, np.ndarray]) -> str:
@@ -41,6 +41,7 @@ async def ask(address: str, message: m.Message) -> m.SessionCreated:
 @pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its processes know a node type that the first release did not."""
     packages = install(tmp_path / "packages")
     monkeypatch.setenv(
         "PYTHONPATH", os.pathsep.join([str(packages), os.environ.get("PYTHONPATH", "")]).strip(os.pathsep)
@@ -67,3 +68,28 @@ def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytes
         known = json.loads((store / record_key(run.id)).read_bytes())
         assert record.keys() == known.keys()
         assert record["recipe"] == json.loads(request.recipe)
+
+
+def test_a_store_of_version_0_2_goes_on_behind_the_same_http_routes(tmp_path: Path) -> None:
+    with tarfile.open(FOLDER / "store-20ec03c.tar.gz") as archive:
+        archive.extractall(tmp_path / "store", filter="data")
+    weights = json.loads((FOLDER / "store-20ec03c.json").read_text())
+    finished, suspended = weights
+    local = LocalNetwork(tmp_path / "home", 2, store=str(tmp_path / "store"), gateway=("--listen", "127.0.0.1:0"))
+    with local, dcnr.connect(local.address) as client:
+        assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
+        (release,) = client.releases()
+        assert (release.release.name, release.current, release.used_by) == ("first-release", True, (suspended,))
+        text = "".join(client.generate(finished, "import ", 8, 0.0, 1.0, 1))
+        assert "".join(client.generate("current", "import ", 8, 0.0, 1.0, 1)) == text != ""
+
+        found = routes.forms(local.gateways[0].address)
+        released = json.loads((FOLDER / "routes.json").read_text())
+        assert released.keys() == found.keys()
+        assert {name: gone for name, form in released.items() if (gone := set(form) - set(found[name]))} == {}
+
+        run = client.session(suspended)
+        assert run.info().committed_step == 28
+        run.resume()
+        assert next(event.step for event in run.events(28) if isinstance(event, dcnr.StepDone)) == 29
+        run.stop()

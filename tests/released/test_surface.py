@@ -1,8 +1,9 @@
-"""Every public name of the first release is still there: functions, classes, arguments, fields, commands, options."""
+"""Every released public name is still there: functions, classes, arguments, fields, commands, options."""
 
 from __future__ import annotations
 
 import dataclasses
+import importlib
 import inspect
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,7 +13,17 @@ import typer.main
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client import blocking, connect
-from tests.released import SURFACE
+from tests.released import FOLDER, SURFACE
+
+NODE_TYPES = {
+    "dcnr.adapters.torch.library": "LIBRARY",
+    "dcnr.ids": "VNodeId",
+    "dcnr.network.node_type": (
+        "Call Example Library NodeType ParameterSpec Settings TensorSpec Tensors Weights dimension expect_dim infer_dim integer "
+        "per_element vector"
+    ),
+    "dcnr.network.types": "normalise_config",
+}
 
 
 def arguments(name: str, call: Callable[..., Any]) -> Iterator[str]:
@@ -62,7 +73,20 @@ def commands(command: Any, path: str) -> Iterator[str]:
         yield from commands(inner, f"{path} {name}")
 
 
-def test_no_public_name_of_the_first_release_is_gone() -> None:
+def of_node_types() -> Iterator[str]:
+    """What packages with node types of their own import."""
+    for module, imported in NODE_TYPES.items():
+        for name in imported.split():
+            yield from names(f"{module}.{name}", getattr(importlib.import_module(module), name))
+
+
+def test_no_released_public_name_is_gone() -> None:
     released = set(SURFACE.read_text().splitlines())
-    assert len(released) == 701
+    assert len(released) == 1261
     assert not released - {*library(), *commands(typer.main.get_command(app), "dcnr")}
+
+
+def test_nothing_that_packages_with_node_types_import_is_gone() -> None:
+    released = set((FOLDER / "surface-node-types.txt").read_text().splitlines())
+    assert len(released) > 100
+    assert not released - {*of_node_types()}
