@@ -58,6 +58,8 @@ EXTRA = {
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
     "dcnr.session.columns": {"unicodedata", "shlex"},
     "dcnr.session.numbering": {"shlex"},
+    # The category and the name of a character in a file.
+    "dcnr.network.invisible": {"re", "unicodedata"},
     # Ids in a text.
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},
