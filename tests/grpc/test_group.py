@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,7 @@ from dcnr.adapters.grpc.group import Leader, PartClient, Secret, lend
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused, Unreachable
 from dcnr.protocol.messages import Capabilities
+from tests.waiting import until
 
 SECRET, OTHER = "0" * 32, "1" * 32
 OWN = Capabilities(
@@ -64,6 +66,25 @@ async def test_a_member_answers_its_leader_and_nobody_else():
         await asyncio.to_thread(client.call, parcel)
     client.close()
     stranger.close()
+
+
+async def test_a_member_hears_once_why_it_is_idle():
+    leader, address, changes = await leading()
+    heard, loop = asyncio.Queue(), asyncio.get_running_loop()
+    idle = partial(loop.call_soon_threadsafe, heard.put_nowait)
+    lent = asyncio.create_task(asyncio.to_thread(lend, Secret(SECRET), address, OWN, Echo(), lambda: None, idle))
+    try:
+        (member,) = await changes.get()
+        leader.note(member.address, "untrusted")
+        assert await heard.get() == "untrusted"
+        leader.note(member.address, "untrusted")
+        await asyncio.to_thread(until, leader._notes[member.address].empty)
+        leader.note(member.address, "")
+        assert await heard.get() == ""
+    finally:
+        await leader.close()
+    with pytest.raises(Unreachable):
+        await lent
 
 
 @pytest.mark.parametrize(

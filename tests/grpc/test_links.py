@@ -20,6 +20,7 @@ from dcnr.adapters.grpc import links
 from dcnr.adapters.grpc import server as server_module
 from dcnr.adapters.grpc.generated import link_pb2
 from dcnr.adapters.grpc.server import serve
+from dcnr.adapters.grpc.transport import Tasks
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, UsageError
 from dcnr.protocol.messages import Heartbeat, Leave, TensorFrame
@@ -552,3 +553,34 @@ async def test_throughput_of_64_mib_is_printed() -> None:
             await b.events.count("received", before + 1)
             passed_s = time.perf_counter() - started_s
             print(f"64 MiB, {'with' if digest else 'without'} sha256: {64 / passed_s:.0f} MiB/s")  # noqa: T201
+
+
+@pytest.mark.parametrize("end_of_writing", ["fails", "never returns"])
+async def test_a_connection_that_breaks_while_its_link_closes_leaves_no_traceback(
+    end_of_writing: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Unlike ``write``, grpc.aio's ``done_writing`` lets the error of its batch through."""
+
+    async def done_writing() -> None:
+        if end_of_writing == "fails":
+            raise grpc._cython.cygrpc.ExecuteBatchError('Failed "execute_batch"')
+        await asyncio.Event().wait()
+
+    async with Peer("a") as a, Peer("b") as b:
+        await a.linked(b)
+        b.hub._links[a.id]._take = lambda data: asyncio.sleep(0)  # So it does not end the call first.
+        a.hub._links[b.id]._stream.done_writing = done_writing
+        (dialling,) = (task for task in a.hub._tasks if task.get_name().startswith("dial"))
+        a.hub.close(b.id, "it is not needed")
+        await asyncio.wait_for(dialling, DEADLINE_S)
+    assert not [record for record in caplog.records if record.exc_info]
+
+
+async def test_a_background_task_is_only_logged_if_it_has_a_bug(caplog: pytest.LogCaptureFixture) -> None:
+    async def fail(error: Exception) -> None:
+        raise error
+
+    tasks = Tasks()
+    await asyncio.wait([tasks.own(asyncio.create_task(fail(error))) for error in (grpc.aio.UsageError(), KeyError())])
+    assert not tasks
+    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [KeyError]

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import logging.handlers
 import re
+import sys
 from collections.abc import Mapping, MutableMapping
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,11 @@ class _LogFile(logging.handlers.RotatingFileHandler):
 
     def shouldRollover(self, record: logging.LogRecord) -> bool:
         return self.stream is not None and self.stream.tell() >= self.maxBytes
+
+    def handleError(self, record: logging.LogRecord) -> None:
+        """Drop an entry for which the disk has no room. The base class would print a traceback for each."""
+        if not isinstance(sys.exception(), OSError):
+            super().handleError(record)
 
 
 def configure(home: Path, console: int) -> LogSink:

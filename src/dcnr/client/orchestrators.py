@@ -143,8 +143,8 @@ class Orchestrators:
                             self._silent[address] = asyncio.get_running_loop().time() + self._limits.lease_s
                             raise Unreachable(f"the orchestrator at {address} stopped responding") from error
             finally:
-                if not coming.done():
-                    coming.cancel()
+                # For a task that has failed while this one was cancelled, this also keeps asyncio from logging the exception.
+                if coming.cancel():
                     await asyncio.wait({coming})
             reply = coming.result()
             if reply is None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -55,6 +56,8 @@ class Leader:
     def __init__(self, secret: Secret, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]) -> None:
         self._secret, self._own, self._changed = secret, own, changed
         self._members: dict[str, Member] = {}
+        self._notes: dict[str, asyncio.Queue[str | None]] = {}
+        """What is to be sent to each member; ``None`` ends its call."""
         lend = grpc.unary_stream_rpc_method_handler(self._lend, GroupOffer.FromString, transport.serialize)
         handler = grpc.method_handlers_generic_handler(_LEADER, {"Lend": lend})
         self._server = grpc.aio.server(handlers=[handler], options=_SERVER)
@@ -73,6 +76,11 @@ class Leader:
     async def close(self) -> None:
         await self._server.stop(None)
 
+    def note(self, address: str, idle: str) -> None:
+        """Tell a member why it has nothing to do; '' = it has a part of a model. It only hears of changes."""
+        if (notes := self._notes.get(address)) is not None and notes.empty():
+            notes.put_nowait(idle)
+
     async def _lend(self, offer: GroupOffer, context: Any) -> AsyncIterator[GroupWelcome]:
         if reason := self._obstacle(offer):
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
@@ -81,14 +89,18 @@ class Leader:
         async with grpc.aio.secure_channel(address, self._secret.client, _CHANNEL) as back:
             if await _connects(back):
                 self._members[address] = member
+                notes = self._notes[address] = asyncio.Queue()
                 self._changed(tuple(self._members.values()))
+                lost, told = asyncio.create_task(_until_lost(back, notes)), ""
                 try:
                     yield GroupWelcome()
-                    while await _connects(back):
-                        await back.wait_for_state_change(grpc.ChannelConnectivity.READY)
+                    while (idle := await notes.get()) is not None:
+                        if offer.takes_notes and idle != told:
+                            yield GroupWelcome(idle=(told := idle))
                 finally:
+                    lost.cancel()
                     if self._members.get(address) is member:  # Otherwise it has called again.
-                        del self._members[address]
+                        del self._members[address], self._notes[address]
                         self._changed(tuple(self._members.values()))
         await context.abort(grpc.StatusCode.UNAVAILABLE, f"it cannot connect to {address}: is there a firewall?")
 
@@ -109,6 +121,13 @@ class Leader:
         if len(self._members) >= LIMITS.group_members:
             return f"it has {LIMITS.group_members} members already: start another group"
         return ""
+
+
+async def _until_lost(channel: Any, notes: asyncio.Queue[str | None]) -> None:
+    with suppress(*transport.BROKEN):  # The channel is closed with the member's call.
+        while await _connects(channel):
+            await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
+    notes.put_nowait(None)
 
 
 async def _connects(channel: Any) -> bool:
@@ -144,8 +163,15 @@ class PartClient:
 # --- a member --------------------------------------------------------------------------------------------------
 
 
-def lend(secret: Secret, leader: str, own: Capabilities, part: Executor, accepted: Callable[[], None]) -> None:
-    """Let the leader call ``part`` until it is lost. ``own.gflops``: of all threads.
+def lend(
+    secret: Secret,
+    leader: str,
+    own: Capabilities,
+    part: Executor,
+    accepted: Callable[[], None],
+    idle: Callable[[str], None] = lambda reason: None,
+) -> None:
+    """Let the leader call ``part`` until it is lost. ``own.gflops``: of all threads. ``idle`` gets each :meth:`Leader.note`.
 
     Raises :class:`Refused` if it will never accept this machine, and otherwise :class:`Unreachable`."""
 
@@ -172,13 +198,17 @@ def lend(secret: Secret, leader: str, own: Capabilities, part: Executor, accepte
         threads=own.threads,
         gflops=own.gflops,
         port=server.add_secure_port(join_address(here, 0), secret.server),
+        takes_notes=True,
     )
     server.start()
     try:
         with grpc.secure_channel(leader, secret.client, _CHANNEL) as channel:
             call = channel.unary_stream(f"/{_LEADER}/Lend", transport.serialize, GroupWelcome.FromString)(offer)
-            for _ in call:
-                accepted()
+            for number, welcome in enumerate(call):
+                if number:
+                    idle(welcome.idle)
+                else:
+                    accepted()
     except grpc.RpcError as error:
         reason = call.details() or ""
         if call.code() == grpc.StatusCode.FAILED_PRECONDITION:

@@ -17,7 +17,7 @@ import grpc
 
 from dcnr.adapters.grpc.codec import MESSAGE_CLASSES, from_proto, parse, proto_class, tensor_bytes, to_proto
 from dcnr.adapters.grpc.generated import link_pb2
-from dcnr.adapters.grpc.transport import EOF, cancelled_from_outside, message_bytes
+from dcnr.adapters.grpc.transport import BROKEN, EOF, cancelled_from_outside, message_bytes
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import WireError
@@ -27,8 +27,6 @@ from dcnr.membership.line import Line
 from dcnr.protocol.messages import Descriptor, Message, TensorFrame
 from dcnr.runtime.ports import LinkEvents, TensorTable
 
-BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
-"""Exceptions of grpc.aio for a read or write after the call has ended."""
 BUNDLED_MOST = 64
 """Control frames in one message."""
 HASH_INLINE_BYTES = 256 << 10

@@ -24,7 +24,8 @@ from dcnr.adapters.grpc import transport
 from dcnr.adapters.grpc.codec import from_proto, parse, to_proto
 from dcnr.adapters.grpc.dial_back import DialBack
 from dcnr.adapters.grpc.generated import link_pb2
-from dcnr.adapters.grpc.link import BROKEN, Link, Pace, Partial, Terms
+from dcnr.adapters.grpc.link import Link, Pace, Partial, Terms
+from dcnr.adapters.grpc.transport import BROKEN
 from dcnr.adapters.grpc.tunnels import Tunnels
 from dcnr.adapters.grpc.uplink import Uplink
 from dcnr.config import LIMITS, Limits
@@ -114,7 +115,7 @@ class LinkHub:
         """Tensors that had begun to arrive when the newest link with a peer ended."""
         self._flooders: dict[PeerId, float] = {}
         """Peers that have sent too many frames, with the loop's time until which they get no link."""
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = transport.Tasks()
         self._changes = 0
         """State of the community for which the links were checked."""
         self._stopped = False
@@ -261,19 +262,20 @@ class LinkHub:
         return link
 
     async def _run_dialled(self, link: Link, call: Any) -> None:
-        tasks = link.start()
-        reader, writer = tasks
+        reader, writer = map(self._tasks.own, link.start())
         try:
             await link.over()
             # The server ends the call when it has read our last frame. Cancelling it at once could lose that frame.
             await asyncio.wait({writer}, timeout=self.limits.link_flush_s)
             # If the peer does not read, neither our writer nor the end of writing gets through. Then cancel the call.
             if writer.done() and not call.done():
-                await call.done_writing()
-                await asyncio.wait({reader}, timeout=self.limits.link_flush_s)
+                # The end of writing fails if the connection breaks meanwhile.
+                with contextlib.suppress(*BROKEN, TimeoutError):
+                    await asyncio.wait_for(call.done_writing(), self.limits.link_flush_s)
+                    await asyncio.wait({reader}, timeout=self.limits.link_flush_s)
         finally:
             call.cancel()
-            await asyncio.wait(tasks)
+            await asyncio.wait({reader, writer})
 
     # --- accepting -----------------------------------------------------------------------------------------
 
@@ -312,9 +314,7 @@ class LinkHub:
         # The last part of a way through a relay begins on this machine.
         link.relayed = self.tunnels.attached > 0 and transport.is_local(context)
         self._up(link, self._place_of(link, context))
-        reader, writer = link.start()
-        self._own(reader)
-        self._own(writer)
+        _, writer = map(self._tasks.own, link.start())
         try:
             await link.over()
             await asyncio.wait({writer}, timeout=self.limits.link_flush_s)
@@ -456,12 +456,7 @@ class LinkHub:
             del self._begun[peer]
 
     def _spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        return self._own(asyncio.create_task(work, name=name))
-
-    def _own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.own(asyncio.create_task(work, name=name))
 
 
 def _parse_hello(data: bytes) -> link_pb2.Hello:

@@ -14,7 +14,7 @@ from typing import Any
 
 from dcnr.adapters.grpc import transport
 from dcnr.adapters.grpc.generated import services_pb2
-from dcnr.adapters.grpc.link import BROKEN
+from dcnr.adapters.grpc.transport import BROKEN
 from dcnr.adapters.grpc.uplink import Transit, Uplink
 from dcnr.config import Limits
 from dcnr.errors import Unreachable, WireError

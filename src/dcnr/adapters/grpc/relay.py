@@ -20,7 +20,8 @@ import grpc
 from dcnr.adapters.grpc import status, transport
 from dcnr.adapters.grpc.codec import parse
 from dcnr.adapters.grpc.generated import relay_pb2
-from dcnr.adapters.grpc.link import BROKEN, Pace
+from dcnr.adapters.grpc.link import Pace
+from dcnr.adapters.grpc.transport import BROKEN
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import NoCapacity, Refused, WireError
@@ -71,7 +72,7 @@ class Relay:
         self._waiting: dict[str, _Connection] = {}
         """Connections that the attached peer has not accepted yet."""
         self._open: set[_Connection] = set()
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = transport.Tasks()
 
     def handler(self, admit: status.Admit, security: Security | None) -> Any:
         async def attach(request: bytes, context: Any) -> None:
@@ -174,7 +175,7 @@ class Relay:
 
     async def _named(self, context: Any) -> str:
         """What the first message of a call names."""
-        reading = self._own(asyncio.create_task(context.read()))
+        reading = self._tasks.own(asyncio.create_task(context.read()))
         await asyncio.wait({reading}, timeout=self._limits.dial_timeout_s)
         if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:
             raise WireError("the first message is missing")
@@ -189,8 +190,8 @@ class Relay:
             await other.write(JOINED)
         except BROKEN as error:
             raise Refused("the other end has given up the connection") from error
-        self._own(asyncio.create_task(self._copy(connection, one, other), name="relay"))
-        self._own(asyncio.create_task(self._copy(connection, other, one), name="relay"))
+        self._tasks.own(asyncio.create_task(self._copy(connection, one, other), name="relay"))
+        self._tasks.own(asyncio.create_task(self._copy(connection, other, one), name="relay"))
         self._open.add(connection)
         try:
             while not connection.over.is_set() and connection.moved:
@@ -215,8 +216,3 @@ class Relay:
             logger.debug("a relayed connection has ended: %s", error)
         finally:
             connection.over.set()
-
-    def _own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import logging
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
@@ -17,6 +18,10 @@ from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
 from dcnr.runtime.machine_name import alias
 
+logger = logging.getLogger(__name__)
+
+BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
+"""Exceptions of grpc.aio for a read or write after the call has ended."""
 _SLACK_BYTES = 1 << 20
 """Bytes of a message in addition to its payload, such as the placement in a ticket."""
 _METADATA_BYTES = 128 << 10
@@ -173,6 +178,23 @@ def cancelled_from_outside() -> bool:
     """
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
+
+
+class Tasks(set[asyncio.Task[Any]]):
+    """Running background tasks whose results nobody awaits. A broken call ends one silently; any other exception is logged as a bug."""
+
+    def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
+        self.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        self.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, BROKEN):
+            logger.debug("task %r has ended with its call: %s", task.get_name(), error)
+        elif error is not None:
+            logger.error("task %r has failed", task.get_name(), exc_info=error)
 
 
 async def read(call: Any) -> Any:

@@ -24,10 +24,10 @@ import grpc
 from dcnr.adapters.grpc import status, transport
 from dcnr.adapters.grpc.codec import parse
 from dcnr.adapters.grpc.generated import relay_pb2
-from dcnr.adapters.grpc.link import BROKEN
 from dcnr.adapters.grpc.relay import SERVICE
+from dcnr.adapters.grpc.transport import BROKEN
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId
 from dcnr.membership.reachability import is_private, near_address, parse_near, parse_relayed
 
@@ -78,7 +78,7 @@ class Tunnels:
         self._opened: int | None = None
         self._made = 0
         self._sockets: dict[str, _Socket] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = transport.Tasks()
         self.attached = 0
         """Number of relays through which others can connect to this process."""
         self.networks: frozenset[str] = frozenset()
@@ -164,7 +164,7 @@ class Tunnels:
     async def _listen(self, address: str) -> _Socket:
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             # Of a coroutine, asyncio would report the cancellation as an error.
-            self._own(asyncio.create_task(self._connected(address, reader, writer)))
+            self._tasks.own(asyncio.create_task(self._connected(address, reader, writer)))
 
         size = self._limits.relay_piece_bytes
         self._made += 1
@@ -246,7 +246,7 @@ class Tunnels:
                 timer = asyncio.get_running_loop().call_later(self._limits.relay_silence_s, call.cancel)
                 id = parse(relay_pb2.RelayedConnection, news).id
                 if id:
-                    self._own(asyncio.create_task(self._accept(relay, id, server), name="tunnel"))
+                    self._tasks.own(asyncio.create_task(self._accept(relay, id, server), name="tunnel"))
                 elif not attached:
                     attached = True
                     self.attached += 1
@@ -338,14 +338,10 @@ class Tunnels:
             await call.done_writing()
 
     async def _receive(self, call: Any, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(*BROKEN, OSError, asyncio.CancelledError):
+        with contextlib.suppress(*BROKEN, OSError, WireError, asyncio.CancelledError):
             while (message := await transport.read(call)) is not transport.EOF:
                 writer.write(parse(relay_pb2.RelayedBytes, message).data)
                 await writer.drain()
-
-    def _own(self, task: asyncio.Task[None]) -> None:
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
 
 def _explained(relay: str, error: BaseException) -> DCNRError:

@@ -15,11 +15,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
 
-import grpc
-
 from dcnr.adapters.grpc import status, transport
 from dcnr.adapters.grpc.generated import services_pb2
 from dcnr.adapters.grpc.progress import Progress
+from dcnr.adapters.grpc.transport import BROKEN
 from dcnr.adapters.grpc.uplink import Transit
 from dcnr.adapters.grpc.watch import Watch
 from dcnr.config import Limits
@@ -28,9 +27,6 @@ from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.machine import Instant
 from dcnr.membership.line import Line
 from dcnr.runtime.ports import Content, ObjectService
-
-_BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
-
 
 # --- the sender --------------------------------------------------------------------------------------------
 
@@ -93,7 +89,7 @@ async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: W
     def failure() -> BaseException | None:
         """Why the object could not be written, if that is not the fault of the connection."""
         error = writing.exception() if writing.done() and not writing.cancelled() else None
-        return None if isinstance(error, _BROKEN) else error
+        return None if isinstance(error, BROKEN) else error
 
     # In its own task: a write to a call that is cancelled before its start never returns.
     writing = asyncio.create_task(write(), name=f"upload {upload.key}")
@@ -210,7 +206,7 @@ class _Arriving:
         while self.read_bytes < self.size:
             try:
                 chunk = await transport.read(call)
-            except _BROKEN:
+            except BROKEN:
                 return
             except asyncio.CancelledError:
                 if transport.cancelled_from_outside():
@@ -333,6 +329,6 @@ class Receiver:
 
 async def _read_rest(context: Any) -> None:
     """Read until the sender ends the call. This task is never cancelled."""
-    with contextlib.suppress(asyncio.CancelledError, *_BROKEN):
+    with contextlib.suppress(asyncio.CancelledError, *BROKEN):
         while await context.read() is not transport.EOF:
             pass
