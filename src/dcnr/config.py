@@ -50,8 +50,38 @@ class Limits:
     task_age_floor_s: float = 10.0
     """A shorter task never counts as hanging, however fast the others are."""
     task_hopeless_factor: float = 6.0
-    """A PNode ends itself if a task of a withdrawn session has run this many times longer than the limit for hanging tasks. That
+    """A PNode restarts itself if a task of a withdrawn session has run this many times longer than the limit for hanging tasks. That
     is at least a minute, within which a slow machine may still finish."""
+    worker_check_s: float = 1.0
+    """How often a watchdog reads the CPU time of a worker, which takes 0.1 ms."""
+    worker_idle_s: float = 30.0
+    """A worker that has tasks and is idle for this long hangs. A disk that wakes up takes a few seconds."""
+    worker_idle_cpu_s: float = 0.1
+    """A worker is idle if it uses less CPU time than this within ``worker_idle_s``. Timers of background threads need less. One with low
+    priority gets more, unless 30 other programs want its core."""
+    worker_result_factor: float = 100.0
+    """A worker that is not idle hangs if it returns no result for this many times as long as it ever has. Other programs can slow a
+    machine down tenfold."""
+    worker_result_s: float = 120.0
+    """Lower bound of that timeout, twice ``answer_step_s``."""
+    worker_first_result_s: float = 3600.0
+    """The same for the first task of its kind. A microbatch of 2,048 tokens of a model with a billion parameters takes 20 minutes on a
+    slow core."""
+    worker_proven_s: float = 3600.0
+    """Each replacement doubles these timeouts, until a worker has run for this long, which doubles with them."""
+    home_scan_s: float = 10.0
+    """How often a PNode lists the five folders of its home."""
+    home_report_s: float = 30.0
+    """How often it repeats an unchanged inventory, which costs an orchestrator a read of the store."""
+    home_dormant_s: float = 7 * 86400.0
+    """Files of a session that is suspended, or that no connected orchestrator knows, are deleted when they are this old. Until then, it may
+    continue from them without a download."""
+    home_free_least_bytes: int = 8 << 20
+    """A disk with less free space counts as full: a slice of weights has up to 4 MiB."""
+    inventory_sessions: int = 32
+    """Sessions in one inventory. Each may cost a read of the store. The next inventory continues with the rest."""
+    inventory_objects: int = 512
+    """The same for cached objects: 34 KB, a third of a second at 1 Mbit/s."""
     redial_first_s: float = 0.1
     """First pause before a link is opened again."""
     redial_most_s: float = 0.6

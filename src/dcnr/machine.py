@@ -129,6 +129,15 @@ class Computed(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerActive(Event):
+    """The compute thread is still at the same task as a moment ago, and has used CPU time since."""
+
+
+HUNG = "the worker process hung"
+"""The beginning of the reason in :class:`ComputeFailed` and :class:`Served` if the process was killed because it hung."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ComputeFailed(Event):
     """``vnode``: the VNode that failed, if it is known."""
 
@@ -372,6 +381,30 @@ class Delete(Effect):
     objects: tuple[Sha256, ...]
     own: bool = False
     """Only those of this PNode: it may keep the same ones for others."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScanHome(Effect):
+    """List what the home holds; ends in :class:`HomeScanned`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HomeScanned(Event):
+    sessions: Mapping[SessionId, float] = field(default_factory=dict)
+    """Names under which the home has states or retained tensors, with the seconds since these last changed."""
+    weights: tuple[Sha256, ...] = ()
+    """Cached for serving."""
+    shards: tuple[Sha256, ...] = ()
+    """Cached of remote tables."""
+    problem: str = ""
+    """Why the home cannot be written."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Evict(Effect):
+    """Delete cached weights and shards from the home."""
+
+    objects: tuple[Sha256, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

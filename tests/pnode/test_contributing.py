@@ -104,6 +104,8 @@ class PNode:
     """Nobody can send it anything."""
     unreadable: bool = False
     """It gets no rows."""
+    stuck: list[Compute] | None = None
+    """Tasks that wait, while its process computes nothing."""
 
     def __post_init__(self) -> None:
         self.peer = PeerId(self.name * 32)
@@ -154,6 +156,8 @@ class PNode:
                 self.sent.append(message)
             case Persist(key=key):
                 self.events.append(Persisted(key=key))
+            case Compute() if self.stuck is not None:
+                self.stuck.append(effect)
             case Compute(task=task, worker=1, what=what):
                 self.asked.append(what)
                 try:
@@ -400,6 +404,20 @@ def test_nobody_keeps_what_is_not_needed(tmp_path: Path) -> None:
         assert isinstance(pnode.asked[-1], tasks.Close)
         assert not [*pnode.path("snapshots", SHARED).glob("*"), *pnode.path("guarded", SHARED).glob("*")]
         assert not pnode.table.live()
+
+
+def test_the_home_of_a_contributor_stays_bounded_while_its_process_is_stuck(tmp_path: Path) -> None:
+    session = Session(tmp_path, "a")
+    slow, steps = session.join("b"), 3 * LIMITS.published_kept
+    slow.stuck = []
+    for step in range(1, steps):
+        session.published = session.published[-LIMITS.published_kept :]
+        session.work(slow, step, 1, ())
+        session.step(step)
+    # The weights that it is loading, and the updates that others may ask for.
+    assert len(list(slow.path("snapshots", SHARED).glob("*"))) == (1 + LIMITS.published_kept) * SLICES
+    (opening,), slow.stuck = slow.stuck, None
+    assert isinstance(slow.executor.execute(opening.what), tasks.Opened)
 
 
 def test_a_microbatch_counts_only_where_the_owner_says(tmp_path: Path) -> None:

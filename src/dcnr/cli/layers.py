@@ -25,8 +25,8 @@ from dcnr.cli.show.output import warn
 from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
-OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_TORCH")
-"""Variables that are no options: ``dcnr up`` tells its children with two of them how to live, ``make`` reads the other."""
+OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_TORCH")
+"""Variables that are no options: processes pass the first three to those that they start, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Groups of commands with the names that they had at first, which still work: as commands, in files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")

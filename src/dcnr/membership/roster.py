@@ -40,6 +40,12 @@ class Node:
     """It is being drained or leaves: nothing new is placed on it."""
     paused: bool = False
     """Its volunteer has paused it."""
+    home_problem: str = ""
+    """Why it cannot write to its home, from its newest heartbeat."""
+    inventory_at: Instant = Instant(0.0)
+    """From when on its next inventory is answered."""
+    restart: tuple[int, Instant] = (0, Instant(0.0))
+    """The number of the newest restart of a worker that was reported, and from when on the next one is."""
     quarantine: str = ""
     """Why the community gives it no work."""
     memory_free_bytes: int = 0

@@ -11,6 +11,7 @@ from itertools import islice
 
 from dcnr.config import Limits
 from dcnr.flow import Flows
+from dcnr.ids import Sha256
 from dcnr.machine import (
     Admit,
     Downloaded,
@@ -86,6 +87,8 @@ class Contributor:
         self._rounds: dict[int, Round] = {}
         """By step, ascending. There are two with a delay."""
         self._loading = False
+        self._reading: tuple[Sha256, ...] = ()
+        """Slices of the weights that the process is loading, which stay in the home until it has done so."""
         self.news = False
         """The owner has to hear something."""
         self._reads: dict[int, Callable[[Event], None]] = {}
@@ -206,7 +209,7 @@ class Contributor:
         self.flows.stop()
         self.exchanging.stop()
         self._reads = {}
-        self._loading = False
+        self._loading, self._reading = False, ()
         for each in self._rounds.values():
             each.end()
         self._rounds = {}
@@ -259,11 +262,10 @@ class Contributor:
         wanted = ((each, number) for each in rounds for number in each.open())
         for each, number in islice(wanted, self.threads + self._limits.contributed_ahead) if process.columns else ():
             each.read(number)
-        if not self._loading:
-            self.exchanging.delete_unused(work.step - process.delay, self._limits.published_kept)
-            if self._next_weights(process) is not None:
-                self._loading = True
-                self.flows.start(self._load(process))
+        self.exchanging.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
+        if not self._loading and self._next_weights(process) is not None:
+            self._loading = True
+            self.flows.start(self._load(process))
         begins = True  # The older step comes first.
         for each in self._rounds.values():
             if each.work is not None and process.computes(each.step, each.version):
@@ -281,7 +283,8 @@ class Contributor:
 
     async def _load(self, process: Process) -> None:
         while (weights := self._next_weights(process)) is not None:
-            slices, earlier = tuple(each.sha256 for each in weights.slices), None
+            slices = self._reading = tuple(each.sha256 for each in weights.slices)
+            earlier = None
             if weights.complete:
                 for each in self._rounds.values():
                     each.forget()
@@ -299,7 +302,7 @@ class Contributor:
                 await process.change(tasks.ApplyUpdate(step=weights.step, slices=slices))
             self.news = True
             process.has(weights.version, weights.step, earlier)
-        self._loading = False
+        self._loading, self._reading = False, ()
 
     # --- rows -----------------------------------------------------------------------------------------------
 

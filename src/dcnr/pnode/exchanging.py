@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 from typing import Protocol
 
@@ -142,7 +142,8 @@ class Exchanging:
             self._ended(m.Outcome(number=order.number, failure=reason))
             if self._unsent.pop(order.number, None) is not None:
                 self._send()
-            if kind is Obtain and not reason and sha256 in self._weights:
+            if kind is Obtain and not reason:
+                self._weights.setdefault(sha256, order.step)  # It may have become too old on its way.
                 self._arrived.add(sha256)
                 self._contributor.go_on()
 
@@ -195,10 +196,11 @@ class Exchanging:
     def has(self, weights: m.Weights) -> bool:
         return all(each.sha256 in self._arrived for each in weights.slices)
 
-    def delete_unused(self, step: int, kept: int) -> None:
-        """``step`` is being computed. Others may still ask for the weights of the ``kept`` steps before it."""
+    def delete_unused(self, step: int, kept: int, reading: Collection[Sha256]) -> None:
+        """Delete old slices, except those that the process is ``reading``. ``step`` is being computed. Others may still ask for the weights
+        of the ``kept`` steps before it."""
         sums = [sha256 for sha256, of in self._sums.items() if of < step]
-        weights = [sha256 for sha256, of in self._weights.items() if of < step - kept]
+        weights = [sha256 for sha256, of in self._weights.items() if of < step - kept and sha256 not in reading]
         for sha256 in sums:
             del self._sums[sha256]
         for sha256 in weights:

@@ -72,6 +72,8 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
         return "working", text[0].upper() + text[1:], reasons
     if info.leaving:
         return "paused", "Takes nothing new", "It is drained, or about to end."
+    if info.idle:
+        return "waiting", "Waits", f"It is {info.idle}."
     if not any(run.ongoing for run in runs.values()):
         return "waiting", "Waits", "Nothing is trained at the moment."
     return (

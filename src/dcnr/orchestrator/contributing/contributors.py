@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.ids import Instance, PeerId
 from dcnr.machine import Instant
+from dcnr.membership.roster import Node
 from dcnr.network.graph import canonical_json
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.contributing.eligibility import obstacle
@@ -158,6 +159,11 @@ class Contributors:
         self.invite(peer)
         self._exchange.orders.repeat(peer)
         self._exchange.send()
+
+    def obstacle(self, peer: PeerId, node: Node) -> str:
+        """Why a PNode cannot contribute, or has refused to; '' = neither."""
+        one = self._peers.get(peer)
+        return obstacle(self._owner, peer, node) if one is None else one.refusal
 
     def state(self, peer: PeerId) -> m.ContributorState | None:
         """What a PNode does for the session, or why it does nothing. ``None`` = the placement is a pipeline, or the PNode is gone."""

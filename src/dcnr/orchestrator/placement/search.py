@@ -41,6 +41,10 @@ GOOD_ENOUGH = 1.01
 """The search ignores gains of less than one percent."""
 STAY_FACTOR = 1.03
 """A placement may be slower than the best one by this factor if it moves fewer VNodes."""
+_UNTRUSTED = (
+    "PNodes do not share the batch, because only untrusted PNodes or groups have room for the whole model: an operator can certify one "
+    "(dcnr trust issue)"
+)
 
 
 def solve(problem: Problem) -> Placement | str:
@@ -62,8 +66,10 @@ def solve(problem: Problem) -> Placement | str:
     if isinstance(shared, Placement):
         return shared
     found = _pipeline(problem, here, unfit)
-    if isinstance(found, str) or not shared:
+    if not shared:
         return found
+    if isinstance(found, str):
+        return f"{found}; {shared}" if shared is _UNTRUSTED else found
     return replace(found, why={vnode: f"{why}; {shared}" for vnode, why in found.why.items()})
 
 
@@ -115,6 +121,8 @@ def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     elif any(c.numeric_class == prefer for c in here):
         return ""  # A pipeline gives the same bits as before.
     if not fitting:
+        if any(c.contributing_class and c.holds(problem.network, partial(updating_bytes, problem), need) for c in here):
+            return _UNTRUSTED
         reason = f"PNodes do not share the batch, because none has the {mb(need)} for the whole model"
         return f"{reason}; near machines can hold it as a group (dcnr join --lead)" if able else ""
     speeds = dict.fromkeys(sorted({c.contributing_class for c in fitting}), 0.0)

@@ -79,7 +79,7 @@ class Clients:
         self._serving = serving
         self._models = models
         self._followers = followers
-        self._releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
+        self.releases = self._releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
         self._creation = Creation(effects, sessions, self._releases)
         self._initial: dict[tuple[NetworkId, str], Owner] = {}
         """Serving instances with weights that belong to no session: those of releases, by network and release, and the initial ones of

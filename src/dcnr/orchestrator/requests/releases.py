@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from dcnr.errors import CorruptObject, InvalidData, ProtocolError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Asked
-from dcnr.ids import VNodeId
+from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Instant, StoreDelete
 from dcnr.network.analysed import Network
 from dcnr.network.graph import json_bytes
@@ -118,6 +118,10 @@ class StoredReleases:
             return self.find(name)
         except UnknownName:
             return None
+
+    def weights(self) -> set[Sha256]:
+        """The objects of all releases."""
+        return {one.sha256 for release in self._all.values() for one in release.weights.values()}
 
     def names_of(self, network: str) -> list[str]:
         """The releases of a model, the oldest first."""

@@ -77,8 +77,8 @@ class Failures:
         if cause == "state":
             self._state_unreadable(vnode, reason)
             return
-        # The loss of a machine says nothing about the step. Hosts of a pipeline have no members, and could say so for ever.
-        if cause == "member" and owner.fold.contributed:
+        # The loss of a machine or a process says nothing about the step. Hosts of a pipeline have neither, and could say so for ever.
+        if cause in ("member", "hang") and owner.fold.contributed:
             owner.placing.roll_back()
             return
         if final or cause == "divergence":
