@@ -125,7 +125,7 @@ def test_a_plan_with_redundancy_has_two_pnodes_for_each_part(tmp_path: Path) -> 
     pnodes.write_text("- {name: a, memory: 2GiB, gflops: 30}")
     result = dcnr(*command)
     assert result.exit_code == 1
-    assert "each part needs two PNodes" in result.stderr
+    assert "each pipeline stage needs two PNodes" in result.stderr
 
 
 def test_a_plan_for_people(tmp_path: Path) -> None:

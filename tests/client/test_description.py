@@ -23,7 +23,7 @@ PLACED = {
     ("kind", "values", "text"),
     [
         ("twin_replaced", {"lost": "a" * 32, "by": "b" * 32}, "bbbbbbbb, which computes the same, continues"),
-        ("twin_replaced", {"lost": "a" * 32, "by": ""}, "its part is computed only once"),
+        ("twin_replaced", {"lost": "a" * 32, "by": ""}, "its pipeline stage is computed only once"),
         ("pairing", {"peers": ["a" * 32]}, "what is on aaaaaaaa can be computed twice again"),
         ("placed", PLACED | {"twins": {"a" * 32: "b" * 32}}, "placed 2 VNodes on 1 pair of PNodes from step 5"),
         (

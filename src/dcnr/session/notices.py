@@ -137,7 +137,7 @@ NOTICES: Mapping[str, Notice] = {
     "second_updater": Notice(INFO, "PNode {peer} gets the state after the next step, so that two PNodes update the weights", followed=True),
     "updaters_disagree": Notice(WARNING, "PNodes {peers} have different weights after step {step}", followed=True),
     # twins
-    "twin_replaced": Notice(WARNING, "PNode {lost} is gone: [PNode {by}, which computes the same, continues; ]its part is computed only once", followed=True),
+    "twin_replaced": Notice(WARNING, "PNode {lost} is gone: [PNode {by}, which computes the same, continues; ]its pipeline stage is computed only once", followed=True),
     "twin_failed": Notice(WARNING, "PNode {peer}, which computes the same as another one, has failed: {reason}"),
     "twin_late": Notice(WARNING, "PNode {peer} holds up step {step}, which another one has finished"),
     "twins_disagree": Notice(WARNING, "PNodes {peer} and {twin} have different results of step {step}: a third one computes it", followed=True),

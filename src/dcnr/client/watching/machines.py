@@ -59,7 +59,7 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
         if session in shared:
             work.append(f"updates the weights of {name(session)}")
         elif session in runs and runs[session].ongoing:
-            work.append(f"trains {count} of the {len(runs[session].info.placement)} parts of {name(session)}")
+            work.append(f"trains {count} of the {len(runs[session].info.placement)} VNodes of {name(session)}")
             why.append(runs[session].why.get(info.descriptor.peer, ""))
     work += [f"computes gradients for {name(one.session)}" for one in shared.values() if one.computes]
     work += [f"is {answering(serving)}" for serving in info.servings]

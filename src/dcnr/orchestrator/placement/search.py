@@ -52,7 +52,7 @@ def solve(problem: Problem) -> Placement | str:
     here, unfit = usable(problem)
     if problem.unpaired:
         return (
-            "with redundancy 2, each part needs two PNodes of one numeric class that are not certified by the same operator "
+            "with redundancy 2, each pipeline stage needs two PNodes of one numeric class that are not certified by the same operator "
             f"(`dcnr nodes --json` shows both), found none among {problem.unpaired} connected: wait for machines of others to join, or "
             "train without redundancy"
         )
