@@ -82,4 +82,4 @@ def _said(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:
     if isinstance(info, ReleaseInfo):
         return info.id, {"release": info.id, "name": info.release.name}, f"release {info.release.name}"
     facts = {"session": info.session, "step": info.committed_step}
-    return info.session, facts, f"{info.network_name}, session {info.session[:8]}, step {info.committed_step}"
+    return info.session, facts, f"{info.shown_model}, session {info.session[:8]}, step {info.committed_step}"

@@ -102,9 +102,15 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
         for one in releases:
             print_json({**models.get(one.release.network, {}), **release.release_facts(one)})
         return
+
+    def name(network: str, generated: str) -> str:
+        """Several imports, such as a base model and its instruction-tuned version, can have one model."""
+        imported = (one.model_name for one in releases if one.release.network == network and one.model_name)
+        return ", ".join(dict.fromkeys(imported)) or generated
+
     print_table(
         ("model", "name", "parameters", "vnodes"),
-        ((info.network[:12], info.name, f"{info.parameters:,}", info.vnodes) for info in infos),
+        ((info.network[:12], name(info.network, info.name), f"{info.parameters:,}", info.vnodes) for info in infos),
     )
     if releases:
         say("")

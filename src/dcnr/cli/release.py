@@ -26,6 +26,7 @@ def release_facts(info: ReleaseInfo) -> dict[str, Any]:
         "name": release.name,
         "network": release.network,
         "network_name": release.network_name,
+        "model_name": info.shown_model,
         "size_bytes": release.size_bytes,
         "licence": release.licence,
         "origin": dict(release.origin),
@@ -52,8 +53,13 @@ def came_from(info: ReleaseInfo) -> str:
 
 def _standing(info: ReleaseInfo) -> str:
     if info.current:
-        return f"current, promoted last of all; also that of {info.release.network_name}"
-    return f"current release of {info.release.network_name}" if info.promoted else ""
+        return f"current, promoted last of all; also that of {info.shown_model}"
+    return f"current release of {info.shown_model}" if info.promoted else ""
+
+
+def _is_current(info: ReleaseInfo) -> str:
+    model = "its model" if info.shown_model == info.release.name else info.shown_model
+    return f"{info.release.name} is the current release of {model}"
 
 
 def print_releases(releases: Iterable[ReleaseInfo]) -> None:
@@ -67,7 +73,7 @@ def print_releases(releases: Iterable[ReleaseInfo]) -> None:
                 info.release.licence or "-",
                 "yes" if info.current else "of its model" if info.promoted else "",
                 len(info.used_by),
-                info.release.network_name,
+                info.shown_model,
                 came_from(info),
             )
             for info in releases
@@ -97,7 +103,7 @@ def print_release(info: ReleaseInfo) -> None:
     facts = {
         "release": info.id,
         "name": release.name,
-        "model": f"{release.network_name}, {release.network[:12]}",
+        "model": f"{info.shown_model}, {release.network[:12]}",
         "size": size(release.size_bytes),
         "licence": release.licence or "not known",
         "from": came_from(info),
@@ -135,7 +141,7 @@ def promote(
         if json:
             print_json(release_facts(made))
         else:
-            say(f"{made.release.name} is the current release of {made.release.network_name}")
+            say(_is_current(made))
         tell_mirrored(net, "work")
 
 
@@ -157,7 +163,7 @@ def rollback(
     elif found is None:
         say(f"{model} has no current release: there was none before")
     else:
-        say(f"{found.release.name} is the current release of {found.release.network_name} again")
+        say(f"{_is_current(found)} again")
 
 
 @command

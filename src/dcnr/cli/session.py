@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dcnr.client.blocking import Run
+    from dcnr.session.record import Source
 
 app = typer.Typer(help="List, compare, control, verify and delete training runs.", no_args_is_help=True)
 
@@ -64,11 +65,11 @@ def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> No
         (
             (
                 facts["session"],
-                facts["name"] or f"({facts['network_name']})",  # Which no command takes for a session.
+                facts["name"] or f"({facts['model_name']})",  # Which no command takes for a session.
                 facts["state"],
                 f"{facts['step']}/{facts['steps']}",
                 _shown_loss(facts["loss"]),
-                facts["network_name"],
+                facts["model_name"],
                 f"{facts['learning_rate']:g}",
                 _shown_loss(facts["validation"] and facts["validation"]["loss"]),
                 facts["committed_step"],
@@ -95,7 +96,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     from dcnr.session.events import Evaluated, parse
     from dcnr.session.log import Entry, trained
     from dcnr.session.record import Record
-    from dcnr.session.release import release_in
+    from dcnr.session.release import shown_source
 
     with open_client(network) as net:
         run = net.session(session)
@@ -128,6 +129,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     facts = {
         name.removesuffix("_unix_s").replace("_", " ").replace("network", "model"): value
         for name, value in session_facts(info).items()
+        if name != "network_name"
     }
     facts |= {"reason": names.in_text(info.reason), "created": moment(info.created_unix_s), "checkpoints": commits}
     facts["log entries"] = len(files.entries)
@@ -145,12 +147,8 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         say("PNodes that have failed; the session continued without them")
     for fault in info.faults:
         say(printable(f"  {names.of(fault.peer[:12])}: {names.in_text(fault.reason)}"))
-    if init is not None:
-        release = release_in(Record.from_bytes(files.record).init)
-        say(
-            "started with the weights of "
-            + (f"release {release[:12]}" if release else f"session {init[0]} at step {init[1]}")
-        )
+    if source := Record.from_bytes(files.record).init:
+        say(f"started with the weights of {shown_source(source, info.init_release)}")
     say("recipe")
     if "extensions" in recipe:
         recipe["extensions"] = added_rates(recipe["extensions"])
@@ -442,9 +440,9 @@ def _read(run: Run) -> Compared:
     return Compared(
         title=info.name or info.session[:12],
         settings={
-            "network": f"{record.network_name} {record.network[:12]}",
+            "network": f"{info.shown_model} {record.network[:12]}",
             "dataset": record.dataset[:12],
-            "init from": f"{record.init.session[:12]}@{record.init.step}" if record.init else None,
+            "init from": _init_from(record.init, info.init_release),
             **recipe,
             "extensions": added_rates(recipe["extensions"]) or None,
         },
@@ -458,6 +456,15 @@ def _read(run: Run) -> Compared:
         },
         losses=losses,
     )
+
+
+def _init_from(source: Source | None, release_name: str) -> str | None:
+    """The initial weights of a session as ``--init-from`` takes them."""
+    from dcnr.session.release import release_in
+
+    if source is None:
+        return None
+    return release_name or release_in(source)[:12] or f"{source.session[:12]}@{source.step}"
 
 
 def added_rates(extensions: Iterable[tuple[int, float]]) -> str:

@@ -246,6 +246,7 @@ class AsyncClient(ReleaseRequests):
             eval_batches=eval_batches,
             eval_top_k=eval_top_k,
         )
+        model_name = ""
         try:
             network, definition = await self._registered(model, precision)
         except UnknownName:
@@ -256,7 +257,7 @@ class AsyncClient(ReleaseRequests):
             if precision:  # Only of activations: the weights are there.
                 written = replace(written, param_precision=written.param_precision or written.precision)
             network, definition = await self._registered(written, precision)
-            init_from = init_from or release.id
+            init_from, model_name = init_from or release.id, release.model_name
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
@@ -283,7 +284,7 @@ class AsyncClient(ReleaseRequests):
         run = await self._create_awaiting_pnodes(
             lambda: self.create_session(network, dataset, recipe, init_from, name), told
         )
-        run.network_name, run.standing = definition.name, f"{recipe.steps} steps"
+        run.network_name, run.model_name, run.standing = definition.name, model_name, f"{recipe.steps} steps"
         for remark in choice.remarks:
             told(remark)
         return run

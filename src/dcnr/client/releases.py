@@ -155,13 +155,14 @@ class ReleaseRequests(Requests):
         ``None``. Raises :class:`UnknownName` if no release of the model is promoted.
         """
         for info in await self.releases():
-            if info.promoted and model in (info.release.network_name, info.release.network, info.release.name):
+            names = (info.release.network_name, info.shown_model, info.release.network, info.release.name)
+            if info.promoted and model in names:
                 request = m.RollBackModel(model=info.release.network_name, release=info.id, force=force)
                 found = (await self.expect(request, m.ReleaseList)).releases
                 if not found and not force:  # An older orchestrator does not refuse.
                     await self.promote(info.id)
                     raise Refused(
-                        f"model {request.model!r} has no release to return to, so {info.release.name!r} stays its current one: "
+                        f"model {info.shown_model!r} has no release to return to, so {info.release.name!r} stays its current one: "
                         "promote another one (`dcnr model promote RELEASE`)"
                     )
                 return info_of(found[0]) if found else None

@@ -385,6 +385,7 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
         promoted=entry.promoted,
         current=entry.current,
         used_by=entry.used_by,
+        model_name=entry.model_name,
     )
 
 

@@ -48,11 +48,13 @@ class AsyncRun:
         self.losses = Losses()
         """Loss per step, for the steps that this object has seen; :meth:`history` reads those of all steps."""
         self.network_name = ""
+        self.model_name = ""
+        """The name under which the model was imported; '' = it was not imported."""
         self.standing = ""
         """What this object last heard of the session, in words."""
 
     def __repr__(self) -> str:
-        network = f" of model {self.network_name!r}" * bool(self.network_name)
+        network = f" of model {self.model_name or self.network_name!r}" * bool(self.network_name)
         return f"<{type(self).__name__} {self.id}{network}{': ' * bool(self.standing)}{self.standing}>"
 
     def __aiter__(self) -> AsyncIterator[SessionEvent]:
@@ -68,6 +70,7 @@ class AsyncRun:
 
     def heard(self, info: m.SessionInfo) -> None:
         """Take name and state from ``info`` for the representation."""
+        self.model_name = info.model_name
         self.network_name, self.standing = info.network_name, f"{info.state}, step {info.step} of {info.steps}"
 
     async def wait(self, progress: bool = True) -> SessionEvent:

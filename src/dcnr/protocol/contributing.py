@@ -36,6 +36,8 @@ class Contribute(Message):
     token: str
     """Gives access to the slices of the session, here and at other PNodes."""
     authority: tuple[Signed, ...] = ()
+    model_name: str = ""
+    """As in :attr:`~dcnr.protocol.messages.SessionInfo.model_name`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -212,6 +212,8 @@ class Tickets(Message):
     """This PNode is an updater: it gets sums of gradients (:class:`Gather`) instead of microbatches."""
     shelf_token: str = ""
     """For an updater: gives others access to the objects that it takes and publishes."""
+    model_name: str = ""
+    """As in :attr:`SessionInfo.model_name`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -578,6 +580,16 @@ class SessionInfo(Message):
     faults: tuple[Fault, ...] = ()
     learning_rate: float = 0.0
     """The highest of the schedule, or that of the steps which were added last. 0 = the orchestrator is too old to tell it."""
+    model_name: str = ""
+    """The name under which the model was imported; '' = it was not imported. People see it in place of ``network_name``, which the import
+    generates from family and size."""
+    init_release: str = ""
+    """The name of the release with whose weights the session began; '' = none."""
+
+    @property
+    def shown_model(self) -> str:
+        """The name by which people know the session's model."""
+        return self.model_name or self.network_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

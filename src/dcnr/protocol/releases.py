@@ -24,6 +24,8 @@ class ReleaseEntry(Message):
     """Whether it was promoted last, of all."""
     used_by: tuple[str, ...] = ()
     """Ids of the sessions that began with it."""
+    model_name: str = ""
+    """As in :attr:`~dcnr.protocol.messages.SessionInfo.model_name`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
@@ -201,10 +201,17 @@ class ReleaseInfo:
     """Whether it was promoted last, of all."""
     used_by: tuple[str, ...]
     """Ids of the sessions that began with it."""
+    model_name: str = ""
+    """The name under which its model was imported; '' = it was not imported."""
+
+    @property
+    def shown_model(self) -> str:
+        """The name by which people know its model."""
+        return self.model_name or self.release.network_name
 
     def __repr__(self) -> str:
         standing = ", current" if self.current else ", current of its model" if self.promoted else ""
-        return f"{repr(self.release)[:-1]}{standing}>"
+        return f"{repr(replace(self.release, network_name=self.shown_model))[:-1]}{standing}>"
 
 
 def tokenizer_of(definition: Definition, sha256: str) -> TokenizerRef:
@@ -217,6 +224,13 @@ def release_in(source: Source | None) -> str:
     """The id of the release with whose weights a session began; '' = it began otherwise."""
     session = "" if source is None else source.session
     return session.removeprefix(_SOURCE) if session.startswith(_SOURCE) else ""
+
+
+def shown_source(source: Source, release_name: str) -> str:
+    """The initial weights of a session in words. ``release_name`` is '' if it is not known."""
+    if id := release_in(source):
+        return f"release {release_name or id[:12]}"
+    return f"session {source.session[:12]} at step {source.step}"
 
 
 def check_release_name(name: str) -> None:

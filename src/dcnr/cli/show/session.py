@@ -20,6 +20,7 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
         "reason": info.reason,
         "network": info.network,
         "network_name": info.network_name,
+        "model_name": info.shown_model,
         "dataset": info.dataset,
         "step": info.step,
         "steps": info.steps,

@@ -14,6 +14,7 @@ from dcnr.errors import DCNRError
 from dcnr.protocol import messages as m
 from dcnr.session.events import Evaluated, Placed, SessionEvent, StepDone, StoreIsFull, parse
 from dcnr.session.record import Record
+from dcnr.session.release import shown_source
 
 
 class Curve:
@@ -127,8 +128,8 @@ class WatchedRun:
         if info.validation:
             self.take(parse(Evaluated.kind, info.validation), 0.0, logged=True)
         return {
-            "name": info.name or info.network_name,
-            "model": info.network_name,
+            "name": info.name or info.shown_model,
+            "model": info.shown_model,
             "dataset": info.dataset,
             "state": info.state,
             "step": info.step,
@@ -162,5 +163,5 @@ class WatchedRun:
             "delay": recipe.delay,
             "redundancy": recipe.redundancy,
             "seed": str(recipe.seed),  # JavaScript would round it.
-            "began with": "random weights" if init is None else f"{init.session[:16]} at step {init.step}",
+            "began with": "random weights" if init is None else shown_source(init, self.info.init_release),
         }

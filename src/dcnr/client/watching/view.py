@@ -110,7 +110,7 @@ class View:
     def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
         """What somebody has to look at."""
         for age, run in enumerate(self.runs.values()):
-            info, name = run.info, run.info.name or run.info.network_name
+            info, name = run.info, run.info.name or run.info.shown_model
             if info.state == "waiting":
                 yield f"{name} waits: {info.reason}"
             elif not age and info.state in ("failed", "suspended") and info.reason != REQUESTED:
@@ -125,7 +125,7 @@ class View:
         chats = {info.id: bool(info.release.chat_template) for info in self.releases}
         for id, run in self.runs.items():
             if (record := run.record) is not None and record.tokenizer and run.info.committed_step:
-                title = f"{run.info.name or run.info.network_name} (step {run.info.committed_step:,})"
+                title = f"{run.info.name or run.info.shown_model} (step {run.info.committed_step:,})"
                 chat = chats.get(release_in(record.init), False)
                 yield {"model": id, "title": title, "chat": chat, "context": record.context}
         for info in sorted(self.releases, key=lambda info: (not info.current, -info.added_unix_s)):
@@ -146,7 +146,7 @@ def _release(info: ReleaseInfo) -> dict[str, Any]:
     return {
         "id": info.id,
         "name": release.name,
-        "model": release.network_name,
+        "model": info.shown_model,
         "bytes": release.size_bytes,
         "added_unix_s": info.added_unix_s,
         "current": info.current,

@@ -540,7 +540,7 @@ class Neighbour(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Tickets(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token")
+    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -568,6 +568,7 @@ class Tickets(_message.Message):
     BATCHED_FIELD_NUMBER: _ClassVar[int]
     CONTRIBUTED_FIELD_NUMBER: _ClassVar[int]
     SHELF_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -595,7 +596,8 @@ class Tickets(_message.Message):
     batched: bool
     contributed: bool
     shelf_token: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ...) -> None: ...
+    model_name: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ...) -> None: ...
 
 class OutputRef(_message.Message):
     __slots__ = ("vnode", "slot", "last_position")
@@ -1256,7 +1258,7 @@ class SegmentTime(_message.Message):
     def __init__(self, segment: _Optional[int] = ..., peer: _Optional[str] = ..., forward_s: _Optional[float] = ..., backward_s: _Optional[float] = ..., microbatches: _Optional[int] = ...) -> None: ...
 
 class SessionInfo(_message.Message):
-    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate")
+    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     NETWORK_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -1281,6 +1283,8 @@ class SessionInfo(_message.Message):
     UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     FAULTS_FIELD_NUMBER: _ClassVar[int]
     LEARNING_RATE_FIELD_NUMBER: _ClassVar[int]
+    MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
+    INIT_RELEASE_FIELD_NUMBER: _ClassVar[int]
     session: str
     network: str
     network_name: str
@@ -1305,7 +1309,9 @@ class SessionInfo(_message.Message):
     unaudited: _containers.RepeatedCompositeFieldContainer[Unaudited]
     faults: _containers.RepeatedCompositeFieldContainer[Fault]
     learning_rate: float
-    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ...) -> None: ...
+    model_name: str
+    init_release: str
+    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ...) -> None: ...
 
 class SessionList(_message.Message):
     __slots__ = ("sessions",)
@@ -1578,18 +1584,20 @@ class ListReleases(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class ReleaseEntry(_message.Message):
-    __slots__ = ("description", "added_unix_s", "promoted", "current", "used_by")
+    __slots__ = ("description", "added_unix_s", "promoted", "current", "used_by", "model_name")
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     ADDED_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     PROMOTED_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     USED_BY_FIELD_NUMBER: _ClassVar[int]
+    MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     description: bytes
     added_unix_s: float
     promoted: bool
     current: bool
     used_by: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ...) -> None: ...
+    model_name: str
+    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ...) -> None: ...
 
 class ReleaseList(_message.Message):
     __slots__ = ("releases",)
@@ -2206,7 +2214,7 @@ class MicrobatchRange(_message.Message):
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class Contribute(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority")
+    __slots__ = ("session", "epoch", "owner", "instance", "definition", "record", "updates", "token", "authority", "model_name")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -2216,6 +2224,7 @@ class Contribute(_message.Message):
     UPDATES_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     AUTHORITY_FIELD_NUMBER: _ClassVar[int]
+    MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -2225,7 +2234,8 @@ class Contribute(_message.Message):
     updates: bool
     token: str
     authority: _containers.RepeatedCompositeFieldContainer[Signed]
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
+    model_name: str
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., updates: bool = ..., token: _Optional[str] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., model_name: _Optional[str] = ...) -> None: ...
 
 class Weights(_message.Message):
     __slots__ = ("step", "version", "before", "slices")
