@@ -87,7 +87,7 @@ async def test_500_pnodes_2000_vnodes_and_100_000_events_leave_the_memory_flat()
             return heap["usedSize"], elements["nodes"], sys.getallocatedblocks()
 
         await page.goto(f"{address}/#/model")
-        await shows(page, "2,000 parts (VNodes), float32, on 500 machines")
+        await shows(page, "2,000 VNodes, float32, on 500 machines")
         await page.locator("summary", has_text="linear_4").first.click()
         await page.get_by_role("cell", name="machine-2").wait_for()
         await page.get_by_role("link", name="Machines").click()
