@@ -81,6 +81,8 @@ def test_a_home_may_be_on_any_file_system(
     home.persist("fence.json", b"one")
     assert home.key
     assert user_of(tmp_path) == os.getpid()
+    os.utime(tmp_path / "lock", (0, 0))  # The clock was wrong when the process started.
+    assert user_of(tmp_path) == os.getpid()
     home.close()
     assert user_of(tmp_path) == 0
 

@@ -36,7 +36,7 @@ def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
     """One orchestrator a month ahead owns the session and is killed, one a month behind takes it over; one PNode's clock
     is ahead, the other's is right, as is the client's."""
     monkeypatch.setattr(LocalNetwork, "main", off_clock.__name__)
-    monkeypatch.chdir(ROOT)  # From there, the processes import this package.
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))  # From there, the processes import this package.
     columns, store = text_like_columns(), str(tmp_path / "store")
     monkeypatch.setenv(off_clock.OFF, str(MONTH_S))
     with LocalNetwork(tmp_path / "ahead", 1, store=store) as ahead:
@@ -64,3 +64,20 @@ def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
                 assert steps == list(range(1, STEPS + 1))
                 assert kinds[-1] == "finished"
                 assert_equals_oracle(run, columns, STEPS)
+
+
+def test_invites_follow_a_clock_that_is_set_after_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LocalNetwork, "main", off_clock.__name__)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    behind = tmp_path / "behind"
+    behind.write_bytes(bytes(10))
+    monkeypatch.setenv(off_clock.BEHIND, str(behind))
+    with LocalNetwork(tmp_path / "network", 0, community=True) as network, dcnr.connect(network.address) as client:
+        for days in (0, 3):
+            behind.write_bytes(bytes(days))
+            before_unix_s = time.time()
+            invite = client.invite(1, 7 * 86400.0).invite
+            listed = CliRunner().invoke(app, ["invite", "list", "--network", network.address, "--json"])
+            (found,) = (one for one in map(json.loads, listed.stdout.splitlines()) if one["id"] == invite)
+            assert found["valid"]
+            assert before_unix_s - 1 <= found["until_unix_s"] - (7 - days) * 86400 <= time.time() + 1

@@ -33,11 +33,12 @@ class Office:
         objects.setdefault(charter_key(1), seal(charter.to_bytes(), GOVERNOR))
         author = Author(peer=peer_of(ORCHESTRATOR.key), incarnation=Incarnation(boot=1, nonce=str(id(self))))
         self.community = community(charter)
+        self.clock_s = 1e9
         self.effects = Effects(
             author=author,
             secret=str(id(self)).encode().rjust(32),
             limits=Limits(),
-            unix_s_at_zero=1e9,
+            wall_clock=lambda now: self.clock_s + now,
             community=self.community,
             signer=ORCHESTRATOR,
         )
@@ -158,6 +159,19 @@ def test_expired_and_unknown_invites_are_refused() -> None:
     assert "admits machines by invite only" in office.join(10, "").reason
     office.effects.now = Instant(61.0)
     assert "has expired" in office.join(10, created.join_key).reason
+
+
+@pytest.mark.parametrize("jump_s", [-10 * 86400.0, 10 * 86400.0])
+def test_the_validity_of_an_invite_follows_the_clock(jump_s: float) -> None:
+    office = Office({})
+    office.clock_s += jump_s
+    created = office.invite(uses=2, valid_s=60.0)
+    (listed,) = office.answer(m.ListInvites()).invites
+    assert listed.until_unix_s == 1e9 + jump_s + 60
+    office.clock_s += 61.0  # The machine sleeps, so that its monotonic clock stands still.
+    assert "has expired" in office.join(10, created.join_key).reason
+    office.clock_s -= 2.0
+    assert isinstance(office.join(10, created.join_key), m.Joined)
 
 
 def test_a_revoked_invite_admits_nobody_and_its_members_stay_unless_they_are_excluded() -> None:

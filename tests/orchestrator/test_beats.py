@@ -29,7 +29,7 @@ class Observer:
 
     def __init__(self, seed: int = 1) -> None:
         me = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="m"))
-        self.effects = Effects(author=me, secret=b"0" * 32, limits=LIMITS, unix_s_at_zero=0.0)
+        self.effects = Effects(author=me, secret=b"0" * 32, limits=LIMITS)
         self.told: list[frozenset[SessionId]] = []
         self.beats = Beats(effects=self.effects, seed=seed, addresses=("me:1",), after_round=self.told.append)
         self.hints: dict[PeerId, bytes] = {}

@@ -27,6 +27,8 @@ class Community(Stage):
         self, charter: Charter = CHARTER, *, steps: int = 30, client_at_s: float = 0.1, compute_s: float = 0.005
     ) -> None:
         self.charter = charter
+        self.clock_s = 1e9
+        """The orchestrators' Unix time at the start of the world. A test may set their clocks by it."""
         super().__init__(
             pnodes=2,
             recipe=Recipe(steps=steps, batch_size=1, microbatches=1, checkpoint_every=0),
@@ -44,7 +46,7 @@ class Community(Stage):
             secret=start.secret,
             limits=self.limits,
             seed=start.seed,
-            unix_s_at_zero=1e9 - start.clock_s,
+            wall_clock=lambda now: self.clock_s - start.clock_s + now,
             community=community(self.charter),
             signer=ORCHESTRATOR,
         )

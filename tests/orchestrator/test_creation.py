@@ -1,4 +1,4 @@
-"""Sessions that begin with the weights of others, whatever the client has checked."""
+"""New sessions: their order, and those that begin with the weights of others, whatever the client has checked."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import numpy as np
 from dcnr.adapters.tables.prepare import prepare_columns
 from dcnr.adapters.text import prepare_text
 from dcnr.dataservice.preparation import PreparedDataset
+from dcnr.machine import Effect, StoreCreate
 from dcnr.network import templates
 from dcnr.network.analysis import analyse
 from dcnr.network.builder import Graph
@@ -16,6 +17,8 @@ from dcnr.network.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import Manifest, manifest_key, tokenizer_key
 from dcnr.session.recipe import Recipe
+from dcnr.session.record import Record
+from tests.orchestrator.test_charter import Community
 from tests.scenarios.stage import Stage
 
 RECIPE = Recipe(steps=1, batch_size=1, microbatches=1)
@@ -76,3 +79,18 @@ def test_a_stored_table_with_other_class_numbers_is_refused() -> None:
     # Nothing is known of deleted labels. The client says so.
     del fork.stage.world.store.objects[manifest_key(first.id)]
     assert fork.refused(table("cat", "dog")).kind == "NoCapacity"
+
+
+def test_a_new_session_is_the_newest_also_after_the_clock_was_set_back() -> None:
+    """The name of a model means its newest session, by the time stamps of the records."""
+    stage = Community(steps=3000, compute_s=0.1)
+    stage.run_until("orchestrator tells: step_done step=1")
+    (first,) = stage.ask(m.SessionQuery(session=""))[0].sessions
+    stage.clock_s -= 3600.0
+    effects: list[Effect] = []
+    stage.world.on_effect = lambda process, effect: effects.append(effect)
+    stage.world.store.read_only = True  # The checkers of this world know one session only.
+    recipe = json_bytes(RECIPE.to_json())
+    stage.ask(m.CreateSession(network=first.network, dataset=first.dataset, recipe=recipe, nonce="second"))
+    record = next(one for one in effects if isinstance(one, StoreCreate) and one.key.endswith("record.json"))
+    assert Record.from_bytes(record.data).created_unix_s > first.created_unix_s

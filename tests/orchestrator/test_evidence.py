@@ -48,7 +48,6 @@ class Office:
             author=Author(peer=peer_of(ORCHESTRATOR.key), incarnation=Incarnation(boot=1, nonce="n")),
             secret=bytes(32),
             limits=replace(LIMITS, **cast(Any, limits)),
-            unix_s_at_zero=0.0,
             community=community(),
             signer=ORCHESTRATOR,
         )

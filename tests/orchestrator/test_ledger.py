@@ -49,7 +49,7 @@ class Office:
             author=Author(peer=peer_of(signer.key), incarnation=Incarnation(boot=1, nonce="n")),
             secret=bytes(32),
             limits=LIMITS_HERE,
-            unix_s_at_zero=1.8e9,
+            wall_clock=lambda now: 1.8e9 + now,
         )
         self.changes: list[tuple[PeerId, str]] = []
         self.ledger = StoredLedger(

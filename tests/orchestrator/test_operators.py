@@ -101,6 +101,14 @@ def test_trust_ends_by_itself(stage: Trusting) -> None:
     assert [(info.subject, info.valid) for info in listed.certificates] == [(INVITE, False)]
 
 
+def test_trust_follows_the_clock_in_both_directions(stage: Trusting) -> None:
+    stage.certify(certificate(INVITE))
+    stage.clock_s += 86400.0
+    assert stage.trusted() == [["", ""]] * 3
+    stage.clock_s -= 86400.0
+    assert stage.trusted() == [["", ANN.key.hex()]] * 3
+
+
 def test_removing_an_operator_from_the_charter_voids_its_certificates(stage: Trusting) -> None:
     stage.certify(certificate(stage.pnodes[0].peer))
     stage.certify(certificate(INVITE, by=BEN))

@@ -72,7 +72,6 @@ class Bench:
             author=Author(peer=ME.peer, incarnation=ME.incarnation),
             secret=b"0" * 32,
             limits=LIMITS,
-            unix_s_at_zero=0.0,
             community=self.community,
         )
         self.models = ServedModels(self.effects)

@@ -84,7 +84,6 @@ class Bench:
             author=Author(peer=ME.peer, incarnation=ME.incarnation),
             secret=b"0" * 32,
             limits=Limits(chunk_bytes=8),
-            unix_s_at_zero=0.0,
         )
         for peer in PEERS:
             self.effects.nodes[peer] = Node(

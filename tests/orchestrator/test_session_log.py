@@ -24,7 +24,7 @@ EARLIER = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="e"))
 
 
 def new_effects(author: Author = ME) -> Effects:
-    return Effects(author=author, secret=b"0" * 32, limits=Limits(), unix_s_at_zero=0.0)
+    return Effects(author=author, secret=b"0" * 32, limits=Limits())
 
 
 @cache

@@ -145,7 +145,7 @@ def test_one_refusal_between_two_checkpoints_leaves_nobody_out() -> None:
 
 def new_effects(limits: Limits | None = None) -> Effects:
     author = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="m"))
-    return Effects(author=author, secret=b"0" * 32, limits=limits or Limits(), unix_s_at_zero=0.0)
+    return Effects(author=author, secret=b"0" * 32, limits=limits or Limits())
 
 
 def test_waiting_sessions_are_placed_one_at_a_time_the_oldest_first() -> None:

@@ -13,5 +13,5 @@ def monotonic() -> Instant:
 
 
 def unix_s() -> float:
-    """Wall-clock seconds, for display only. Nothing may be decided by them."""
+    """Unix time, for time stamps and dates of expiry. It may jump, so it is read anew each time and measures no duration."""
     return time.time()

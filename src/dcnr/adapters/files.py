@@ -2,7 +2,7 @@
 
 ::
 
-    lock                                       locked while the process runs; contains its process id
+    lock                                       locked while the process runs; contains its process id and start
     key                                        the Ed25519 key by which others know this process
     peer_id                                    follows from the key; of the first release: random
     community.json, admission.json             the community that the PNode has joined
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from dcnr.runtime.keys import Certificate, PrivateKey
     from dcnr.runtime.ports import Content
 
+_PID_BYTES = 32
+"""Length of the first line of the lock file, which is all that older versions read."""
 _OWN_NAMES = (
     "lock",
     "key",
@@ -330,7 +332,7 @@ def user_of(home: Path) -> int:
             return 0
         # Without locks, the newest user is in the file, and may have ended.
         process = _process_in(file)
-        return process if _is_as_old(process, os.fstat(file).st_mtime) else 0
+        return process if _still_runs(process, file) else 0
     except BlockingIOError:
         return _process_in(file)
     finally:
@@ -338,15 +340,20 @@ def user_of(home: Path) -> int:
 
 
 def _process_in(file: int) -> int:
-    return int(os.pread(file, 32, 0).decode(errors="replace").strip() or 0)
+    return int(os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or 0)
 
 
-def _is_as_old(process: int, unix_s: float) -> bool:
-    """Whether a process runs that had begun at that time. Its id may have been given to another one since."""
+def _still_runs(process: int, file: int) -> bool:
+    """Whether the process that wrote a lock file still runs. Its id may have been given to another one since."""
     import psutil
 
+    from dcnr.runtime.process_start import is_start_of
+
     try:
-        return process > 0 and psutil.Process(process).create_time() <= unix_s + 1
+        if started := os.pread(file, 256, _PID_BYTES).decode(errors="replace").strip():
+            return is_start_of(process, started)
+        # Older versions wrote no start. Times of day can only be compared until the clock is corrected.
+        return process > 0 and psutil.Process(process).create_time() <= os.fstat(file).st_mtime + 1
     except psutil.Error:
         return False
 
@@ -373,13 +380,15 @@ def _plain(name: str) -> str:
 
 
 def _lock(path: Path) -> int:
+    from dcnr.runtime.process_start import start_of
+
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         lock(file, path)
     except BlockingIOError:
-        holder = os.pread(file, 32, 0).decode(errors="replace").strip() or "unknown"
+        holder = os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or "unknown"
         os.close(file)
         raise Unavailable(f"home folder {path.parent} is in use by process {holder}; choose another --home") from None
     os.ftruncate(file, 0)
-    os.pwrite(file, f"{os.getpid()}\n".encode(), 0)
+    os.pwrite(file, f"{os.getpid():<{_PID_BYTES - 1}}\n{start_of(os.getpid())}\n".encode(), 0)
     return file

@@ -46,6 +46,10 @@ from dcnr.session import tokens
 from dcnr.session.dataset import Manifest, manifest_key
 from dcnr.session.log import Author, Entry
 
+WallClock = Callable[[Instant], float]
+"""Returns the Unix time. It gets the current monotonic time, from which only a simulated clock follows: a real one is set, and runs on
+while the machine sleeps."""
+
 _ROUNDING_S = 1e-6
 """More than what adding and subtracting pauses can change a time by."""
 
@@ -59,7 +63,7 @@ class Effects:
         author: Author,
         secret: bytes,
         limits: Limits,
-        unix_s_at_zero: float,
+        wall_clock: WallClock = float,
         community: Community | None = None,
         signer: Signer | None = None,
     ) -> None:
@@ -80,7 +84,7 @@ class Effects:
         self.on_event: Callable[[m.EventRecord], None] = lambda record: None
         self.on_phase: OnPhase = lambda session, old, new: None
         self._secret = secret
-        self._unix_s_at_zero = unix_s_at_zero
+        self._wall_clock = wall_clock
         self.flows = Flows()
         self._last_id = 0
         self._nonces = 0
@@ -277,9 +281,9 @@ class Effects:
         self.on_event(record)
 
     def unix_s(self) -> float:
-        """Wall time for display. Only what a community decides for longer than a start is compared with it: until when an invite or
-        a charter is valid, and how long a quarantine lasts."""
-        return self._unix_s_at_zero + self.now
+        """The current Unix time, which may jump in both directions. It is for time stamps, and for the validity of what outlives a
+        process: invites, certificates, charters and quarantines. Timeouts and data tokens use :attr:`now`."""
+        return self._wall_clock(self.now)
 
     def signed(self, entry: Entry) -> Entry:
         """The log entry with the signature that a community demands."""

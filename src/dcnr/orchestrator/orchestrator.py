@@ -48,7 +48,7 @@ from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
-from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.ownership.beats import Beats
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
@@ -68,8 +68,7 @@ from dcnr.session.log import Author
 class OrchestratorMachine:
     """Decides for one orchestrator. See :mod:`dcnr.machine`.
 
-    ``secret`` signs data tokens (16 to 64 random bytes of this start). ``unix_s_at_zero``: wall time of instant 0, for
-    the event log's display only.
+    ``secret`` signs data tokens (16 to 64 random bytes of this start). ``wall_clock`` is read whenever the Unix time is needed.
     """
 
     def __init__(
@@ -81,7 +80,7 @@ class OrchestratorMachine:
         secret: bytes,
         limits: Limits,
         seed: int,
-        unix_s_at_zero: float = 0.0,
+        wall_clock: WallClock = float,
         store: str = "",
         community: Community | None = None,
         signer: Signer | None = None,
@@ -103,7 +102,7 @@ class OrchestratorMachine:
             author=Author(peer=peer, incarnation=incarnation),
             secret=secret,
             limits=limits,
-            unix_s_at_zero=unix_s_at_zero,
+            wall_clock=wall_clock,
             community=community,
             signer=signer,
         )

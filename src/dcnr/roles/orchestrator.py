@@ -205,7 +205,7 @@ async def _orchestrator(
         secret=secret,
         limits=LIMITS,
         seed=seed_of(folder),
-        unix_s_at_zero=clock.unix_s() - clock.monotonic(),
+        wall_clock=lambda _: clock.unix_s(),
         store=store.url,
         lineage=lineage,
         community=None if security is None else security.community,

@@ -381,7 +381,7 @@ def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: i
             secret=start.secret,
             limits=plan.limits,
             seed=start.seed,
-            unix_s_at_zero=plan.unix_s[number] - start.clock_s,
+            wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
             on_phase=world.watch.phase,
             lineage=process.lineage,
             **(community.orchestrator(start) if plan.community else {}),

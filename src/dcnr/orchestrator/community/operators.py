@@ -41,8 +41,8 @@ class Operators:
         self._series = Series(effects, certificate_key, self._take)
         self._complete = False
         """Whether everything that was in the store at the start has been read."""
-        self._next_end_unix_s = 0.0
-        """When the result of :meth:`judge` changes by itself. 0 = there is something new."""
+        self._judged_unix_s = self._next_end_unix_s = 0.0
+        """The result of :meth:`judge` holds between these times; the clock may also be set back. The end is 0 if there is something new."""
 
     def begin(self) -> None:
         """Read what is new in the store, now and every few seconds."""
@@ -54,7 +54,7 @@ class Operators:
             self._complete = True
             for peer in self._effects.nodes:
                 self.registered(peer)
-        if self._effects.unix_s() >= self._next_end_unix_s:
+        if not self._judged_unix_s <= self._effects.unix_s() < self._next_end_unix_s:
             self.judge()
         self._effects.after(self._effects.limits.community_interval_s, self.begin)
 
@@ -98,7 +98,8 @@ class Operators:
 
     def judge(self) -> None:
         """Find out again which PNodes are trusted: after a certificate or revocation, at the end of one, and with another charter."""
-        self._next_end_unix_s = self._certificates.next_end_unix_s(self._effects.unix_s())
+        self._judged_unix_s = self._effects.unix_s()
+        self._next_end_unix_s = self._certificates.next_end_unix_s(self._judged_unix_s)
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])
 
     def _judge(self, peers: Iterable[PeerId]) -> None:

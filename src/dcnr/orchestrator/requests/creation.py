@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 from dcnr.errors import (
@@ -45,6 +46,8 @@ class Creation:
         self._effects = effects
         self._sessions = sessions
         self._releases = releases
+        self._created_unix_s = 0.0
+        """Time stamp of the newest record. The stamps order sessions, so they ascend even if the clock is set back."""
 
     async def create(self, request: int, message: m.CreateSession) -> m.SessionCreated:
         """Create the session if all PNodes together could hold it when idle; if they are busy, it waits. Raises :class:`DCNRError`."""
@@ -194,6 +197,7 @@ class Creation:
         context = context_of(run, manifest, recipe)
         run = reading(run, recipe.columns)
         catalogue, node_types = recorded((network, run))
+        self._created_unix_s = max(self._effects.unix_s(), math.nextafter(self._created_unix_s, math.inf))
         return Record(
             network=run.id,
             network_name=run.definition.name,
@@ -207,7 +211,7 @@ class Creation:
             groups=tuple(tuple(str(v) for v in g.vnodes) for g in run.groups),
             catalogue=catalogue,
             node_types=node_types,
-            created_unix_s=self._effects.unix_s(),
+            created_unix_s=self._created_unix_s,
             nonce=message.nonce,
             rewrites=run.rewrites,
             name=message.name,
