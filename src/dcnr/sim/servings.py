@@ -159,7 +159,7 @@ class Servings:
             for given in range(question.given + 1, question.max_tokens + 1):
                 await self._step(process, one, round(50_000 * process.speed))
                 if lost := self._lacks_a_part(one):
-                    self.end(process, one, f"{lost} with another part of the model does not answer")
+                    self.end(process, one, f"{lost} with another pipeline stage of the model does not answer")
                     raise Unavailable("the process that computed the answer has ended")
                 text.append(drawn(one.model.name, text, question.sampling.seed))
                 last = given == question.max_tokens

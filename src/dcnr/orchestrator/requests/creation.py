@@ -66,7 +66,7 @@ class Creation:
                 return m.SessionCreated(session=existing.id)
         if recipe.redundancy > 1 and effects.community is None:
             raise UsageError(
-                "redundancy: PNodes of different people compute each part, so it needs a community: start the network with `dcnr up "
+                "redundancy: PNodes of different people compute each pipeline stage, so it needs a community: start the network with `dcnr up "
                 "--listen` and an address that others reach, and send them an invite (`dcnr invite`)",
                 argument="redundancy",
             )
