@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
+import psutil
 import pytest
 
 import dcnr
 from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.client.blocking import Client, Run
+from dcnr.machine import HUNG
+from dcnr.runtime.process_worker import PROGRAM
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Other
 from dcnr.session.log import Entry, Kind
@@ -119,3 +123,29 @@ def test_machines_of_all_kinds_come_and_go(tmp_path: Path) -> None:
         assert weights(run, stored) == weights(alone, stored)
         kinds = [Entry.from_bytes(entry).kind for entry in run.files().entries]
         assert kinds.count(Kind.ROLLBACK) >= 1
+
+
+@pytest.mark.trial
+def test_the_stopped_worker_process_of_the_only_updater_is_replaced(tmp_path: Path) -> None:
+    with LocalNetwork(tmp_path, 1, 1) as network, dcnr.connect(network.address) as client:
+        run = train(client)
+        following = Following(run)
+        following.until_step(2)
+        home = str(network.pnodes[0].home)
+        (worker,) = (each for each in psutil.Process().children(recursive=True) if _is_worker(each, home))
+        worker.suspend()
+        try:
+            following.until(Other, lambda event: event.name == "worker_restarted" and HUNG in event.values["reason"])
+        finally:
+            with suppress(psutil.NoSuchProcess):
+                worker.kill()
+        following.until_further_step()
+        following.suspend()
+        assert recompute(client.address, collect(client, run)).equal
+
+
+def _is_worker(process: psutil.Process, home: str) -> bool:
+    with suppress(psutil.Error):
+        command = " ".join(process.cmdline())
+        return PROGRAM in command and home in command
+    return False

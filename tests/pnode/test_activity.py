@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
 
 from dcnr.ids import SessionId
 from dcnr.pnode.activity import Activity, sentence, trust
-from dcnr.protocol.messages import Quarantined
+from dcnr.protocol.messages import Quarantined, Status, WorkerRestart
+from dcnr.roles.volunteer import Narrator
 
 ACTIVE = Activity(
     orchestrators=("h:1",),
@@ -49,3 +53,59 @@ def test_a_quarantine_is_shown_with_its_length_its_reason_and_what_to_do() -> No
         text = sentence(quarantined, None, "")
         assert text.startswith(f"the community gives this machine no work for {length}: wrong results. Faulty memory")
     assert sentence(replace(quarantined, orchestrators=()), None, "").startswith("waiting for an orchestrator")
+
+
+IDLE = replace(ACTIVE, hosted={})
+STATUS = Status(descriptor=None, uptime_s=0.0, nodes=1, sessions_running=1, sessions=1, store="", resident_bytes=0)
+
+
+def test_an_idle_volunteer_reads_the_true_reason() -> None:
+    full = replace(IDLE, home_problem="the disk of its home folder is full")
+    assert sentence(full, STATUS, "").startswith("waiting: this machine cannot work, because the disk of its home")
+    old = replace(STATUS, idle="not used by 'run': its version is too old")
+    assert sentence(IDLE, old, "") == "waiting: this machine is not used by 'run': its version is too old"
+
+
+class Listener(Narrator):
+    """Tells of activities that a test makes up."""
+
+    def __init__(self, status: Status) -> None:
+        self.lines: list[str] = []
+        self.notes: dict[str, str] = {}
+        self.status = status
+        super().__init__(SimpleNamespace(peer="p"), self.lines.append, None, self.notes.__setitem__)
+
+    async def ask(self, message: object) -> Status:
+        return self.status
+
+    async def hear(self, *activities: Activity) -> None:
+        for activity in activities:
+            self.machine.activity = lambda activity=activity: activity
+            await self.update()
+
+
+@pytest.mark.parametrize("hosted", [{}, {SessionId("s" * 32): ("gpt", 2)}])
+async def test_evaluations_are_mentioned_once_and_leave_the_status_alone(hosted: dict) -> None:
+    narrator, usual = Listener(STATUS), replace(ACTIVE, hosted=hosted)
+    await narrator.hear(usual)
+    narrator.since_unix_s = 1.0
+    for number in range(3):
+        await narrator.hear(replace(usual, hosted=hosted | {SessionId(f"serve-{number}"): ("gpt", 1)}), usual)
+    once = "from time to time, this machine also computes 'gpt' for evaluations and requests"
+    assert narrator.lines == [sentence(usual, STATUS, ""), once]
+    assert narrator.since_unix_s == 1.0
+
+
+async def test_the_volunteer_hears_once_of_each_worker_that_was_replaced() -> None:
+    narrator = Listener(STATUS)
+    for number in (1, 1, 2):
+        await narrator.hear(
+            replace(IDLE, restart=WorkerRestart(number=number, session=SessionId(""), reason="it hung"))
+        )
+    assert narrator.lines.count("restarting the worker: it hung") == 2
+
+
+async def test_members_hear_why_they_are_idle_while_their_leader_hosts_a_pipeline() -> None:
+    narrator = Listener(replace(STATUS, group_idle="not used by 'run': the leader is untrusted"))
+    await narrator.hear(replace(ACTIVE, members={"a:1": False, "b:1": True}))
+    assert narrator.notes == {"a:1": "the group is not used by 'run': the leader is untrusted", "b:1": ""}

@@ -31,6 +31,7 @@ from dcnr.machine import (
     TransferFailed,
     Upload,
     Uploaded,
+    WorkerActive,
 )
 from dcnr.network.memory import mb
 from dcnr.pnode import tasks
@@ -518,6 +519,27 @@ def test_a_worker_whose_task_never_returns_ends_its_process_once_the_session_is_
     lab.deliver(m.Withdraw(session=SESSION, epoch=Epoch(1), before=Instance(3)))
     assert [e.code for e in lab.take(Exit)] == [1]
     assert len(lab.sent(m.Leave)) == 1
+    assert lab.machine.hung.startswith("the compute thread hung"), "so the process starts again"
+
+
+def test_the_first_task_of_a_slow_machine_does_not_hang_while_it_uses_the_cpu(lab: Lab) -> None:
+    hang(lab)
+    for _ in range(100):
+        assert lab.heartbeat(1.0).progress[0].task_age_s < 2.0
+        lab.do(WorkerActive())
+    assert lab.heartbeat(12.0).progress[0].task_age_s > 11.0
+
+
+def test_a_slow_machine_that_has_counted_as_hanging_does_not_do_so_in_the_next_placement(lab: Lab) -> None:
+    lab.accept()
+    lab.receive(lab.frame())
+    (compute,) = lab.take(Compute)
+    lab.wait(15.0)
+    lab.deliver(m.Withdraw(session=SESSION, epoch=Epoch(1), before=Instance(3)))
+    lab.do(Computed(task=compute.task, result=tasks.Loaded(state=lab.handle())))
+    lab.accept(tickets(instance=4))
+    lab.receive(lab.frame(1, 4))
+    assert lab.heartbeat().progress[0].task_usual_s == 15.0
 
 
 def test_a_slow_task_may_return_after_its_session_is_gone(lab: Lab) -> None:

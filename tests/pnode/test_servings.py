@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
+from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
 from dcnr.network.graph import canonical_json
 from dcnr.network.templates import gpt, mlp
 from dcnr.pnode.activity import answering, sentence
@@ -93,6 +93,14 @@ def test_orchestrators_share_a_process(lab):
     lab.deliver(m.EndServing(serving="one"))
     assert lab.take(Permit)[-1].tokens == ("other",)
     assert not lab.take(StopServing)
+
+
+def test_a_process_that_has_hung_is_started_again_and_reported(lab):
+    lab.deliver(MODEL)
+    lab.do(READY, Served(serving="one", state="failed", reason=HUNG))
+    assert len(lab.take(Serve)) == 2
+    assert lab.heartbeat().restart == (lab.machine.activity().restart,)
+    assert lab.machine.activity().restart.reason == f"{HUNG}, while serving 'tiny'"
 
 
 def test_a_process_that_was_ready_is_started_again(lab):

@@ -8,23 +8,25 @@ from functools import partial
 
 from dcnr.adapters.files import HomeObjects
 from dcnr.adapters.torch.backend import TorchBackend, from_array
-from dcnr.machine import Computed, ComputeFailed, TensorRef
+from dcnr.config import LIMITS
+from dcnr.machine import HUNG, Computed, ComputeFailed, TensorRef
 from dcnr.network.graph import canonical_json
 from dcnr.pnode import model_tasks as t
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
 from dcnr.runtime.tensors import CountedTable
 from tests.numerics.networks import mlp, mlp_rows
+from tests.runtime.test_watchdog import IMPATIENT
 from tests.torch.test_contributing import MICROBATCHES, RECIPE, SESSION, Session, additions
 
 
 class Asked:
     """A PNode that waits for the results of its tasks."""
 
-    def __init__(self, home):
+    def __init__(self, home, limits=LIMITS):
         self.table = CountedTable(TorchBackend())
         self.processes = []
-        self.worker = ProcessWorker(partial(self.start, home), partial(t.pack, content=self.content), t.unpack)
+        self.worker = ProcessWorker(partial(self.start, home), partial(t.pack, content=self.content), t.unpack, limits)
         self.worker.start(asyncio.get_running_loop(), self.post)
         self.results = {}
 
@@ -100,6 +102,17 @@ async def test_a_process_computes_a_step_and_can_be_replaced(tmp_path):
     await pnode.run(opening)
     assert len(pnode.processes) == 3
     assert await asyncio.to_thread(pnode.worker.stop, 60)
+
+
+async def test_a_process_that_hangs_is_replaced(tmp_path):
+    pnode = Asked(tmp_path, IMPATIENT)
+    task = t.WriteSum(step=1, slices=2)
+    assert (await pnode.submit(task)).reason == "no session is open here"
+    pnode.processes[0].send_signal(signal.SIGSTOP)
+    for failed in await asyncio.wait_for(asyncio.gather(pnode.submit(task), pnode.submit(task)), 60):
+        assert failed.reason == f"{HUNG}: it used no CPU time for 2 s"
+    assert await asyncio.to_thread(pnode.processes[0].wait) == -signal.SIGKILL
+    assert await pnode.run(t.Close()) == t.Closed()
 
 
 async def test_a_process_that_cannot_start_fails_its_tasks():

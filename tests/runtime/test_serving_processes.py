@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+import signal
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -16,7 +17,7 @@ from dcnr.adapters.torch.state_object import StateObject
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.machine import DrawAgain, Serve
+from dcnr.machine import HUNG, DrawAgain, Serve
 from dcnr.membership.identity import sign
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import canonical_json
@@ -26,7 +27,9 @@ from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.keys import verify
 from dcnr.runtime.serving_processes import PROGRAM, ServingProcesses
 from dcnr.trust.answers import AnswerReceipt
+from tests.runtime.test_watchdog import IMPATIENT
 from tests.torch.serving.texts import text_of, weights_of
+from tests.waiting import until
 
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
 
@@ -187,6 +190,20 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     assert yielded == [True, False, True, False]
 
 
+async def test_a_process_that_hangs_is_ended_although_nobody_asks_it(home, start):
+    store, served = Store(), Served()
+    servings = ServingProcesses(home, IMPATIENT, start)
+    effect = Serve(model=model_of(store), peer=PeerId("o"), cache_bytes=8 << 20)
+    serving = asyncio.create_task(servings.serve(effect, store, Links(), served.post))
+    await served.until("ready")
+    one = servings._running["one"]
+    await asyncio.to_thread(until, lambda: "step" in one.watchdog._finished)  # An idle process answers keepalives.
+    one.process.send_signal(signal.SIGSTOP)
+    await asyncio.wait_for(serving, 60)
+    assert (served.states[-1].state, served.states[-1].reason) == ("failed", f"{HUNG}: it used no CPU time for 2 s")
+    assert one.process.poll() == -signal.SIGKILL
+
+
 async def test_weights_are_read_with_the_newest_token(home, start):
     class Strict(Store):
         """Tokens expire after each object."""
@@ -231,7 +248,8 @@ async def test_a_model_that_is_split_gives_the_same_tokens(home, start):
     store, servings, running, heard = Store(), {}, [], {}
     whole, split = model_of(store), model_of(store, parts)
     for number, name in enumerate((*names, "whole")):
-        servings[name], heard[name] = ServingProcesses(home, LIMITS, start), Served()
+        # Keepalives come between the frames of the parts.
+        servings[name], heard[name] = ServingProcesses(home, replace(LIMITS, worker_check_s=0.01), start), Served()
         model, part = (whole, 0) if name == "whole" else (split, number)
         effect = Serve(model=model, peer=PeerId("o"), cache_bytes=8 << 20, part=part)
         work = servings[name].serve(effect, store, Links(name, servings), heard[name].post)

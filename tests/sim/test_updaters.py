@@ -9,14 +9,18 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.machine import HUNG, ComputeFailed
 from dcnr.network.templates import mlp
 from dcnr.orchestrator.effects import Effects
+from dcnr.pnode import model_tasks
 from dcnr.pnode.updating import Updating
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.sim import Only, Patch, run_seed
+from dcnr.sim.process import Process
 from dcnr.sim.scenario import Fault, scenario
 from dcnr.sim.store import Habits
+from dcnr.sim.world import World
 
 LIMITS = Limits(rebalance_every_s=0.5, move_cost_s=0.01, updater_patience_s=3.0, recover_wait_s=5.0)
 PLAN = replace(
@@ -159,6 +163,31 @@ def test_an_updater_that_hangs_is_left_behind(seen: Seen, monkeypatch: pytest.Mo
     seen.run()
     assert seen.lost()[0] == updater
     assert seen.lost()[1].startswith("the session has waited")
+
+
+@pytest.mark.parametrize("pnodes", [1, 3])
+def test_a_worker_process_that_hangs_is_reported_and_does_not_fail_the_session(
+    seen: Seen, monkeypatch: pytest.MonkeyPatch, pnodes: int
+) -> None:
+    """That of the only updater, or of a contributor; twice at the same step."""
+    finish, hangs = World._finish_model_task, [f"{HUNG}: once", f"{HUNG}: twice"]
+
+    def hanging(world: World, process: Process, task: int, what: Any) -> None:
+        last = [each for each in world.processes if each.role == "pnode"][-1]
+        if process is last and hangs and isinstance(what, model_tasks.Open):
+            failed = ComputeFailed(task=task, reason=hangs.pop(0))
+            world.watch.causes += 1
+            world.calm.trouble()
+            world.after(6_000_000, lambda: world.deliver(process, failed), process)
+        else:
+            finish(world, process, task, what)
+
+    monkeypatch.setattr(World, "_finish_model_task", hanging)
+    recipe = replace(PLAN.recipe, steps=6 if pnodes == 1 else 90)
+    outcome = run_seed(SEED, change=lambda _: replace(PLAN, pnodes=pnodes, speeds=PLAN.speeds[:pnodes], recipe=recipe))
+    assert outcome.ok, outcome.violation
+    assert (outcome.stats["ended"], outcome.stats["rollbacks"]) == ("finished", 2 if pnodes == 1 else 0)
+    assert [each["reason"] for each in seen.of("worker_restarted")] == [f"{HUNG}: once", f"{HUNG}: twice"]
 
 
 def test_updaters_that_cannot_reach_each_other_part(seen: Seen) -> None:

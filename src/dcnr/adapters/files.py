@@ -16,7 +16,10 @@
     guarded/<session>/<sha256>.safetensors     states kept for other PNodes
     retained/<session>/<step>/<sha256>         tensors that were received, kept for auditors; emptied at each start
     sockets/<number>                           ways to peers behind relays, emptied at each start
-    tables/<sha256>                            parts of tables that are read from elsewhere, emptied at each start
+    serving/<sha256>.safetensors               cached weights of served models
+    tables/<sha256>                            cached shards of remote tables
+
+:mod:`dcnr.pnode.home` deletes what is not needed any more. Temporary files of a killed process are deleted at the next start.
 """
 
 from __future__ import annotations
@@ -24,8 +27,10 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 import secrets
 import shutil
+import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -35,9 +40,11 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Unavailable
-from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256
+from dcnr.ids import AUDIT, SHARED, Incarnation, PeerId, SessionId, Sha256
+from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
-from dcnr.runtime.durable import lock, pieces, replace_durably, replacing
+from dcnr.runtime.durable import TEMPORARY, lock, pieces, replace_durably, replacing
+from dcnr.session.dataset import is_sha256
 
 if TYPE_CHECKING:
     from dcnr.membership.community import Remembered
@@ -63,6 +70,10 @@ _OWN_NAMES = (
     "serving",
 )
 SOCKETS = "sockets"
+_OF_SESSIONS = "snapshots", "guarded", "retained"
+"""Folders with a subfolder for each session."""
+_SESSION = re.compile(f"({AUDIT})?[0-9a-f]{{32}}(-[0-9]+|{SHARED})?")
+_CACHES = "serving", "tables"
 
 
 class StoredObject:
@@ -97,18 +108,18 @@ class HomeFolder:
         self.path = path
         self._retained_most = retained_most
         self._retained_bytes: Counter[SessionId] = Counter()
+        self._unwritable = False
+        """The newest durable write has failed."""
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = _lock(path / "lock")
+            _remove_leftovers(path)  # First, because they may have filled the disk.
             known = self._named("peer_id")
             if known is None or not (path / "key").exists():
                 known = self._name(known)
             self.peer = PeerId(known)
             boot = int(self._named("boot") or "0") + 1
             self.persist_own("boot", str(boot).encode())
-            # Only the process before this one knew what these were for.
-            for folder in (path / "retained", path / SOCKETS, *path.glob(f"*/*{SHARED}")):
-                shutil.rmtree(folder, ignore_errors=True)
         except (OSError, ValueError) as error:
             raise Unavailable(f"home folder {path} cannot be used: {error}") from error
         self.incarnation = Incarnation(boot=boot, nonce=secrets.token_hex(16))
@@ -152,7 +163,12 @@ class HomeFolder:
         self.persist_own(self._checked(key), data)
 
     def persist_own(self, key: str, data: bytes) -> None:
-        replace_durably(self.path / key, data)
+        try:
+            replace_durably(self.path / key, data)
+        except OSError:
+            self._unwritable = True
+            raise
+        self._unwritable = False
 
     def load(self, key: str) -> bytes | None:
         try:
@@ -254,6 +270,31 @@ class HomeFolder:
             if size > most_bytes:
                 path.unlink(missing_ok=True)
 
+    def scan(self) -> HomeScanned:
+        ages_s: dict[SessionId, float] = {}
+        for folder in _session_folders(self.path):
+            with suppress(OSError):  # It has just been deleted.
+                session, age_s = SessionId(folder.name), time.time() - folder.stat().st_mtime
+                ages_s[session] = min(age_s, ages_s.get(session, age_s))
+        weights, shards = (tuple(Sha256(file.stem) for file in _cached(self.path / kind)) for kind in _CACHES)
+        return HomeScanned(sessions=ages_s, weights=weights, shards=shards, problem=self._problem())
+
+    def _problem(self) -> str:
+        """Why the home cannot be written. Quotas and read-only file systems do not show in the free space."""
+        try:
+            if shutil.disk_usage(self.path).free < LIMITS.home_free_least_bytes:
+                return "the disk of its home folder is full"
+            if self._unwritable:
+                self.persist_own("boot", str(self.incarnation.boot).encode())
+        except OSError as error:
+            return f"its home folder cannot be written: {error.strerror}"
+        return ""
+
+    def evict(self, objects: Sequence[Sha256]) -> None:
+        for sha256 in objects:
+            _object(self.path / "serving", sha256).unlink(missing_ok=True)
+            (self.path / "tables" / sha256).unlink(missing_ok=True)
+
     @staticmethod
     def _read(folder: Path, sha256: Sha256) -> bytes | None:
         path = _object(folder, sha256)
@@ -319,6 +360,47 @@ def community_of(home: Path) -> Remembered | None:
     except FileNotFoundError:
         return None
     return recall(data)
+
+
+def clear(home: Path) -> None:
+    """Delete the files of all sessions and models from a PNode's home that no process uses."""
+    _remove_leftovers(home)
+    for folder in _session_folders(home):
+        shutil.rmtree(folder, ignore_errors=True)
+    for file in (file for kind in _CACHES for file in _cached(home / kind)):
+        file.unlink(missing_ok=True)
+
+
+def _remove_leftovers(home: Path) -> None:
+    """Delete what only the previous process could use, and the files that it was writing when it was killed."""
+    for folder in (home / "retained", home / SOCKETS, *home.glob(f"*/*{SHARED}")):
+        shutil.rmtree(folder, ignore_errors=True)
+    for pattern in (
+        TEMPORARY,
+        f"snapshots/*/{TEMPORARY}",
+        f"guarded/*/{TEMPORARY}",
+        f"serving/{TEMPORARY}",
+        "tables/*.part",
+    ):
+        for file in home.glob(pattern):
+            with suppress(OSError):
+                file.unlink()
+
+
+def _session_folders(home: Path) -> list[Path]:
+    """Only those with the names of sessions: a home may be a folder in which its user has other things."""
+    return [folder for kind in _OF_SESSIONS for folder in _listed(home / kind) if _SESSION.fullmatch(folder.name)]
+
+
+def _cached(folder: Path) -> list[Path]:
+    return [file for file in _listed(folder) if is_sha256(file.stem)]
+
+
+def _listed(folder: Path) -> list[Path]:
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []
 
 
 def user_of(home: Path) -> int:

@@ -146,6 +146,7 @@ def join(
         "lead": parse_listen(chosen["lead"], "--lead") if "lead" in chosen else "",
     }
     page_at = _page_address(chosen["http"]) if "http" in chosen else ""
+    restart_with = "join", f"--home={folder}"  # The home has the rest, and an invite may have come from standard input.
     if "group" in chosen:
         if http:
             raise UsageError("a member of a group has no page: use --http at its leader")
@@ -160,6 +161,7 @@ def join(
             portable=False,
             low_priority=True,
             tell=_tell,
+            restart_with=restart_with,
         )
     found = _on_lan() if lan else _read(invite) if invite else _joined(folder)
     _keep(folder, chosen)
@@ -179,6 +181,7 @@ def join(
             tell=_tell,
             tell_group=_tell,
             page=page,
+            restart_with=restart_with,
         )
 
 
@@ -317,10 +320,10 @@ def pause(
 
 @command
 def leave(home: HomeOption = None) -> None:
-    """End this machine's PNode, and forget the community. Its identity stays in its home folder."""
+    """End this machine's PNode, forget the community, and delete the files of its sessions and models. Its identity stays in its home folder."""
     import psutil
 
-    from dcnr.adapters.files import user_of
+    from dcnr.adapters.files import clear, user_of
     from dcnr.roles.joining import leave as forget
     from dcnr.roles.pnode import PAUSED
 
@@ -334,5 +337,6 @@ def leave(home: HomeOption = None) -> None:
     if user_of(folder):
         raise Unavailable(f"process {process} has not ended yet: try again")
     forget(folder)
+    clear(folder)
     (folder / PAUSED).unlink(missing_ok=True)
     say(f"left community {community[:12]}")

@@ -49,6 +49,7 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
+from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.ownership.beats import Beats
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
@@ -175,6 +176,7 @@ class OrchestratorMachine:
             serving=self._serving,
             models=self._models,
             auditors=self._auditors,
+            homes=Homes(self._effects, self._sessions, self._clients.releases),
             admissions=self._admissions,
             operators=self._operators,
         )
@@ -385,8 +387,8 @@ class OrchestratorMachine:
                 return m.Draining(peer=peer, on=on)
             case m.RecallStates():
                 return self._pnodes.recall(message)
-            case m.GetStatus():
-                return self._status()
+            case m.GetStatus(peer=peer):
+                return self._status(peer)
             case m.Join() | m.CreateInvite() | m.RevokeInvite() | m.BlockPeer() | m.PublishCharter() | m.ListCredit():
                 return await self._govern(message)
             case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer():
@@ -433,7 +435,7 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"not a request about the community: {type(message).__name__}")
 
-    def _status(self) -> m.Status:
+    def _status(self, peer: PeerId) -> m.Status:
         effects = self._effects
         return m.Status(
             descriptor=self._own,
@@ -445,4 +447,6 @@ class OrchestratorMachine:
             resident_bytes=0,
             others=self._pnodes.others,
             community="" if effects.community is None else effects.community.id,
+            idle=self._pnodes.idle(peer),
+            group_idle=self._pnodes.idle(peer, group=True),
         )

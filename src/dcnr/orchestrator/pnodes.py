@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 
 from dcnr.ids import PeerId, is_temporary
-from dcnr.machine import Knock, Knocked, LinkUp
+from dcnr.machine import Instant, Knock, Knocked, LinkUp
 from dcnr.membership.liveness import Colour, Pulse
 from dcnr.membership.roster import Node, unfit
 from dcnr.orchestrator.audit.auditors import Auditors
@@ -14,6 +14,8 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.homes import Homes
+from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.naming import find_id
 from dcnr.orchestrator.serving.models import ServedModels
@@ -35,6 +37,7 @@ class PNodes:
         serving: Serving,
         models: ServedModels,
         auditors: Auditors,
+        homes: Homes,
         admissions: Admissions | None,
         operators: Operators | None,
     ) -> None:
@@ -45,6 +48,7 @@ class PNodes:
         self._serving = serving
         self._models = models
         self._auditors = auditors
+        self._homes = homes
         self._admissions = admissions
         self._operators = operators
         self._early: dict[PeerId, LinkUp] = {}
@@ -280,6 +284,11 @@ class PNodes:
             self._tell_of_rival(peer, node, node.rival)
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
+        node.home_problem = message.home_problem[: self._effects.limits.address_characters]
+        for inventory in message.inventory[:1]:
+            self._homes.heard(peer, node, inventory)
+        for restart in message.restart[:1]:
+            self._report_restart(peer, node, restart)
         since = node.unreachable
         node.unreachable = {p: since.get(p, self._effects.now) for p in message.unreachable}
         for other, reason in zip(message.unreachable, message.reasons, strict=False):
@@ -310,6 +319,15 @@ class PNodes:
             self._sessions.place_if_waiting()
         if _states(node) != states:
             self._models.look()
+
+    def _report_restart(self, peer: PeerId, node: Node, restart: m.WorkerRestart) -> None:
+        """Heartbeats repeat it. A PNode cannot flood the followers of a session with made-up ones."""
+        effects, (reported, next_at) = self._effects, node.restart
+        if restart.number > reported and effects.now >= next_at:
+            node.restart = restart.number, Instant(effects.now + effects.limits.red_after_s)
+            session = restart.session if restart.session in self._sessions.owners else None
+            reason = restart.reason[: effects.limits.address_characters]
+            effects.emit("worker_restarted", session, {"peer": peer, "reason": reason})
 
     def _hung(self, heartbeat: m.Heartbeat) -> str:
         """The reason if a PNode does not compute: then it counts as lost until it does. '' = it computes.
@@ -363,6 +381,11 @@ class PNodes:
             if node.usable and node.descriptor.relay and any("/" not in a for a in node.descriptor.addresses)
         )
 
+    def idle(self, peer: PeerId, *, group: bool = False) -> str:
+        """See :func:`~dcnr.orchestrator.idleness.why_idle`."""
+        node = self._effects.nodes.get(peer)
+        return "" if node is None else why_idle(peer, node, self._sessions.owners.values(), group=group)
+
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
         hosted = [
             f"{owner.id}/{v}"
@@ -377,6 +400,9 @@ class PNodes:
         colour = Colour.GONE if node.gone else node.pulse.colour(self._effects.now, self._effects.limits)
         excluded = self._effects.community is not None and self._effects.community.has_excluded(peer, node.invite)
         upload = self._effects.nodes.upload_speed(peer)
+        idle = ""
+        if not hosted and not node.gone:
+            idle = f"not used, because {node.home_problem}" if node.home_problem else self.idle(peer)
         return m.NodeInfo(
             descriptor=node.descriptor,
             capabilities=node.capabilities,
@@ -406,6 +432,7 @@ class PNodes:
             upload_bytes_per_s=upload.bytes_per_s,
             upload_source=upload.source,
             computed_flops=self._effects.nodes.computed.get(peer, 0.0),
+            idle=idle,
         )
 
     def find(self, name: str) -> PeerId:

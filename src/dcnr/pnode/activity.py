@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from dcnr.ids import AUDIT, SERVING, SessionId
-from dcnr.protocol.messages import Quarantined, ServingState, Status
+from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
+from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
 ADVICE = "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine"
 """For the volunteer whose PNode is in quarantine."""
@@ -30,10 +30,33 @@ class Activity:
     """Models for which it answers questions."""
     quarantine: Quarantined | None = None
     """The community gives this PNode no work at the moment."""
+    restart: WorkerRestart | None = None
+    """The newest replacement of a worker process."""
+    home_problem: str = ""
+    """Why its home cannot be written."""
+    members: Mapping[str, bool] = field(default_factory=dict)
+    """The addresses of the members of its group, and whether each holds a part of a model."""
 
     @property
     def linked(self) -> bool:
         return bool(self.orchestrators)
+
+    def lasting(self) -> Activity:
+        """The same without what comes and goes all the time: evaluations, audits, and single inference requests."""
+        return replace(
+            self,
+            hosted={session: what for session, what in self.hosted.items() if not is_temporary(session)},
+            servings=tuple(replace(serving, open=0, waiting=0, progress=0.0) for serving in self.servings),
+        )
+
+    def occasional(self) -> list[str]:
+        """A sentence for each kind of short work that :meth:`lasting` leaves out of ``hosted``."""
+        return [
+            f"from time to time, this machine also computes {name!r} "
+            + ("to check other PNodes" if session.startswith(AUDIT) else "for evaluations and requests")
+            for session, (name, _) in self.hosted.items()
+            if is_temporary(session)
+        ]
 
 
 def trust(operator: str) -> str:
@@ -86,15 +109,39 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
             rest = ", and hands them over before it ends, for at most 20 s. Ctrl-C ends it at once"
         work.insert(0, f"computing {' and '.join(parts)}{rest}")
     if work and activity.linked:
-        return "; ".join(work)
+        return "; ".join(work) + (f", but {_home(activity)}" if activity.home_problem else "")
     if activity.paused:
         return "paused: `dcnr pause --undo` goes on"
     if not activity.linked:
         return f"waiting for an orchestrator: {activity.away or 'contacting the first one'}"
     if activity.drained:
         return "waiting: a producer of the community has drained this machine"
+    if activity.home_problem:
+        return f"waiting: this machine cannot work, because {_home(activity)}"
     if status is None:
         return f"waiting: the orchestrator does not answer ({reason})"
+    if status.idle:
+        return f"waiting: this machine is {status.idle}"
     if not status.sessions_running:
         return "waiting: the community trains nothing at the moment"
+    # Older orchestrators give no reason.
     return "waiting: the running sessions have enough machines, or need one with more memory or of another type"
+
+
+def _home(activity: Activity) -> str:
+    return f"{activity.home_problem}. Free some space there, or start it with --home on another disk"
+
+
+def member_sentence(activity: Activity, status: Status | None) -> str:
+    """Why a member of this PNode's group holds no part of a model. ``status``: as for :func:`sentence`."""
+    if not activity.linked:
+        return "the leader has no connection to an orchestrator"
+    if activity.paused or activity.drained or activity.departing or activity.quarantine is not None:
+        return "the leader takes no work at the moment"
+    if activity.contributes:
+        return "the group computes without this machine, which can get a part of the model in the next session"
+    if activity.home_problem:
+        return f"the leader cannot work, because {activity.home_problem}"
+    if status is not None and status.group_idle:
+        return f"the group is {status.group_idle}"
+    return "no data-parallel session (--gradient-bits) uses the group at the moment"

@@ -7,7 +7,7 @@ from functools import partial
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
 from dcnr.flow import Flows
-from dcnr.ids import Incarnation, PeerId, Sha256
+from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import (
     AddressesChanged,
     Computed,
@@ -20,6 +20,7 @@ from dcnr.machine import (
     Event,
     Fetched,
     GroupChanged,
+    HomeScanned,
     Instant,
     Kept,
     LinkDown,
@@ -39,6 +40,7 @@ from dcnr.machine import (
     TransferFailed,
     Upload,
     Uploaded,
+    WorkerActive,
 )
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.gossip import Gossip, Presence
@@ -49,6 +51,7 @@ from dcnr.pnode.continuation import Continuation
 from dcnr.pnode.contributors import Contributors
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.group import Group
+from dcnr.pnode.home import HomeCollector
 from dcnr.pnode.inputs import answer_to
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.leaving import Leaving
@@ -101,6 +104,11 @@ class PNodeMachine:
         self._frames_at: Instant | None = None
         self._quarantine: tuple[m.Quarantined, Instant] | None = None
         """The newest one, and its end."""
+        self._restart: tuple[m.WorkerRestart, ...] = ()
+        """The newest one."""
+        self._restart_at = Instant(0.0)
+        self.hung = ""
+        """Why the process has ended, if it should start again: its compute thread hangs."""
         self._flows = Flows()
         self.flows = self._flows.everywhere
         """Those that have not ended, for the simulator."""
@@ -111,7 +119,7 @@ class PNodeMachine:
         self._community = community
         self._continuation = Continuation(continuation, "" if community is None else community.id, self._out)
         self._authority = Authority(community, self._links.orchestrators)
-        self._processes = Processes(capabilities.threads, Group(capabilities), ids, self._out)
+        self._processes = Processes(capabilities.threads, Group(capabilities), ids, self._out, self._restarted)
         signing = None if presence is None else partial(sign, presence.signer)
         self._hosts = Hosts(
             peer=peer,
@@ -144,7 +152,10 @@ class PNodeMachine:
         self._hosts.contributors = self._contributors
         self._processes.users = self._hosts, self._contributors
         self._leaving = Leaving(self._hosts, self._links, limits, self._out, self._heartbeat)
-        self._servings = Servings(peer, self._hosts, self._links, limits, self._out, self._heartbeat)
+        self._servings = Servings(peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted)
+        self._home = HomeCollector(
+            self._hosts, self._contributors, self._servings, self._links.orchestrators, limits, self._out
+        )
         self._remembered = b""
         self._gossip: Gossip | None = None
         if community is not None and presence is not None:
@@ -182,6 +193,10 @@ class PNodeMachine:
                 self._links.down(now, event)
             case Computed() | ComputeFailed():
                 self._returned(event)
+            case WorkerActive():
+                self._worker.active(now)
+            case HomeScanned():
+                self._home.scanned(now, event)
             case Persisted(key=key):
                 if key == FENCE:
                     self._fence.persisted(None)
@@ -234,6 +249,8 @@ class PNodeMachine:
             for h in self._hosts.values()
             if h.accepted
         }
+        process = self._processes.current
+        shares = () if process is None or process.cut is None else process.cut.shares
         return Activity(
             orchestrators=self._links.linked_addresses(),
             away=self._links.away,
@@ -244,7 +261,21 @@ class PNodeMachine:
             servings=self._servings.activity(),
             contributes={s: found.network.definition.name for s, found in self._contributors.items()},
             quarantine=self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None,
+            restart=next(iter(self._restart), None),
+            home_problem=self._home.problem,
+            members={
+                member.address: any(share.address == member.address for share in shares)
+                for member in self._processes.group.members
+            },
         )
+
+    def _restarted(self, session: SessionId, reason: str) -> None:
+        """A worker process is replaced. Orchestrators hear it at once, before the failures that follow from it."""
+        number = 1 + sum(restart.number for restart in self._restart)
+        self._restart = (m.WorkerRestart(number=number, session=session, reason=reason),)
+        self._restart_at = self._now
+        self._out.append(Emit(kind="worker_restarted", session=session or None, data={"reason": reason}))
+        self._heartbeat()
 
     # --- time -----------------------------------------------------------------------------------------------
 
@@ -253,13 +284,16 @@ class PNodeMachine:
         if self._leaving.ended:
             return
         if (session := self._worker.hanging(now)) is not None:
-            self._leaving.end(f"a task of session {session} never returned", code=1)
+            reason = f"the compute thread hung: a task of session {session[:12]} never returned"
+            self.hung = "" if self._leaving.reason else reason
+            self._leaving.end(reason, code=1)
         self._leaving.time_passed(now)
         if self._leaving.ended:
             return
         self._servings.time_passed(now, self._leaving.away)
         self._contributors.time_passed(now, self._leaving.away)
         self._links.dial(now, self._wanted())
+        self._home.time_passed(now)
         if self._heartbeat_at is None or self._heartbeat_at <= now:
             self._heartbeat_at = Instant(now + self.limits.heartbeat_interval_s)
             self._heartbeat()
@@ -309,6 +343,9 @@ class PNodeMachine:
             servings=self._servings.states(),
             paused=self._leaving.paused,
             continuation=self._continuation.statement if complete or self._heartbeats % _COMPLETE_EVERY == 0 else (),
+            restart=self._restart if self._now - self._restart_at < self.limits.red_most_s else (),
+            inventory=self._home.take_inventory(),
+            home_problem=self._home.problem,
         )
         for peer in dict.fromkeys(self._links.orchestrators()):
             self._out.append(Send(peer=peer, message=message))
@@ -318,6 +355,7 @@ class PNodeMachine:
     def _link_up(self, event: LinkUp) -> None:
         self._links.up(self._now, event)
         if event.role == "orchestrator":
+            self._home.link_up(self._now)
             self._heartbeat(complete=True)
         self._contributors.link_up(event.peer)
         for host in self._hosts.values():
@@ -397,6 +435,9 @@ class PNodeMachine:
                         self._out.append(
                             Upload(id=id, peer=peer, session=session, sha256=Sha256(sha256), size_bytes=0, token=token)
                         )
+            case m.Unneeded():
+                if peer in self._links.orchestrators():
+                    self._home.unneeded(peer, message)
             case m.CommunityNews():
                 self._hear(peer, message)
             case m.NewAddresses():

@@ -10,13 +10,15 @@ from typing import Any, Protocol
 
 from dcnr.flow import Asked
 from dcnr.ids import SessionId
-from dcnr.machine import Compute, Computed, ComputeFailed, Effect, Member, Release
+from dcnr.machine import HUNG, Compute, Computed, ComputeFailed, Effect, Member, Release
 from dcnr.pnode import model_tasks as tasks
 from dcnr.pnode.group import Cut, Group
 from dcnr.pnode.jobs import Ids
 
 WORKER = 1
 """The number of the worker that runs its tasks."""
+Restarted = Callable[[SessionId, str], None]
+"""Hears that a worker process is replaced: for which session ('' = none), and why."""
 
 
 class User(Protocol):
@@ -94,8 +96,11 @@ class Process:
 class Processes:
     """Gives the process to one session after the other. Effects are appended to ``out``."""
 
-    def __init__(self, threads: int, group: Group, ids: Ids, out: list[Effect]) -> None:
+    def __init__(
+        self, threads: int, group: Group, ids: Ids, out: list[Effect], restarted: Restarted = lambda *_: None
+    ) -> None:
         self.group = group
+        self._restarted = restarted
         self.threads = threads
         """Number of microbatches that it can compute side by side."""
         self.current: Process | None = None
@@ -122,6 +127,8 @@ class Processes:
     def end(self, reason: str = "") -> None:
         """``reason``: see :meth:`User.process_lost`."""
         process, self.current = self.current, None
+        if process is not None and reason.startswith((HUNG, tasks.MEMBER_LOST)):
+            self._restarted(process.session, reason)
         self._close()
         self._lose(process, reason)
 
@@ -171,7 +178,10 @@ class Processes:
         process, task, then = self._tasks.pop(event.task)
         if isinstance(task, tasks.Microbatch):
             self._out.append(Release(handles=tuple(column.handle for column in task.columns)))
+        hung = event.reason if isinstance(event, ComputeFailed) and event.reason.startswith(HUNG) else ""
         if process is None:
+            if hung:
+                self._restarted(SessionId(""), hung)
             self._closed()
             return
         over = False
@@ -182,6 +192,8 @@ class Processes:
             return
         if isinstance(event, Computed):
             then(event.result)
+        elif hung:
+            self.end(hung)
         elif isinstance(task, tasks.AddSlices):
             then(event.reason or "it has failed")
         elif not over:

@@ -7,14 +7,15 @@ from dataclasses import dataclass, field, replace
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
-from dcnr.ids import PeerId
-from dcnr.machine import Effect, Emit, Instant, Permit, Serve, Served, StopServing
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import from_canonical_json
 from dcnr.network.memory import mb
 from dcnr.network.positions import recomputed
 from dcnr.network.rewrite import SERVING, rewritten
 from dcnr.pnode.links import Links
+from dcnr.pnode.process import Restarted
 from dcnr.pnode.tickets import Hosts
 from dcnr.protocol import messages as m
 from dcnr.serving.memory import memory
@@ -52,9 +53,16 @@ class Servings:
     """``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
 
     def __init__(
-        self, peer: PeerId, hosts: Hosts, links: Links, limits: Limits, out: list[Effect], announce: Callable[[], None]
+        self,
+        peer: PeerId,
+        hosts: Hosts,
+        links: Links,
+        limits: Limits,
+        out: list[Effect],
+        announce: Callable[[], None],
+        restarted: Restarted,
     ) -> None:
-        self._peer, self._links = peer, links
+        self._peer, self._links, self._restarted = peer, links, restarted
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
         self._models: dict[str, _Model] = {}
 
@@ -62,6 +70,10 @@ class Servings:
     def compute(self) -> bool:
         """Whether training leaves the processor to a serving process."""
         return any(not model.failed for model in self._models.values())
+
+    def weights(self) -> set[Sha256]:
+        """The objects of all models here."""
+        return {state.sha256 for model in self._models.values() for state in model.message.states}
 
     def neighbours(self) -> set[PeerId]:
         """PNodes to which parts of models here send what they compute."""
@@ -170,6 +182,8 @@ class Servings:
             model.tokens_per_s = event.tokens_per_s
         elif event.state == "failed":
             self._out.append(Emit(kind="serving_failed", data={"serving": event.serving, "reason": event.reason}))
+            if event.reason.startswith(HUNG):
+                self._restarted(SessionId(""), f"{event.reason}, while serving {model.message.name!r}")
             if (
                 before.state == "ready"
                 and not model.message.parts  # The other ones cannot go on without what this one had cached.

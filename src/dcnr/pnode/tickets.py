@@ -8,7 +8,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, ProtocolError, Refused
 from dcnr.flow import Asked, Flows
 from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId
-from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
+from dcnr.machine import HUNG, Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.network.analysed import Network
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import from_canonical_json
@@ -103,7 +103,7 @@ class Hosts(dict[SessionId, Host]):
     def process_lost(self, process: Process, reason: str) -> None:
         host = self.get(process.session)
         if host is not None and not host.dropped and host.updating is not None and host.updating.has(process):
-            cause = "member" if reason.startswith(MEMBER_LOST) else "compute"
+            cause = "member" if reason.startswith(MEMBER_LOST) else "hang" if reason.startswith(HUNG) else "compute"
             host.fail(next(iter(host.states)), process.step + 1, 0, cause, reason or "its process has ended")
 
     # --- tickets --------------------------------------------------------------------------------------------
@@ -329,6 +329,21 @@ class Hosts(dict[SessionId, Host]):
             return  # The question will be repeated.
         self._out.append(Send(peer=peer, message=m.Withdrawn(session=session, epoch=epoch, before=message.before)))
 
+    def newest(self, session: SessionId) -> int:
+        """The index of the newest entry of a session's log that this PNode has heard of."""
+        fence = self._fence.get(session)
+        return max(self._guarded.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
+
+    def purge(self, session: SessionId) -> None:
+        """Delete all files of a session that is not hosted here, and accept no more of them. Its fence stays."""
+        self._guarded.pop(session, None)
+        self._out += [
+            Admit(session=session, token=""),
+            Discard(session=session, keep=()),
+            Discard(session=session, keep=(), guarded=True),
+            Settle(session=session),
+        ]
+
     def end_if_replaced(self, ticket: m.Contribute) -> None:
         """An updater may have been replaced while it was away. Then it is asked to contribute like any other PNode."""
         host = self.get(ticket.session)
@@ -370,8 +385,6 @@ class Hosts(dict[SessionId, Host]):
         self.retired = [host for host in self.retired if host in busy]
         for host in done:
             host.release()
-            if host.session not in self:
-                self._worker.forget(host.session)
         if done:
             self._accept_ready()
 

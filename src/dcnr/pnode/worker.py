@@ -11,12 +11,20 @@ from dcnr.machine import Compute, Effect, Instant
 from dcnr.pnode.host import Host
 from dcnr.pnode.jobs import Ids, Job
 
+_SESSIONS_KEPT = 64
+"""Durations outlast the host, so that a slow PNode that counted as hanging once does not do so again in the next placement."""
+
 
 @dataclass(slots=True, kw_only=True)
 class Running:
     host: Host
     job: Job
     since: Instant
+    excused_s: float = 0.0
+    """Time since then that does not count as its age, because it is the first task of its kind and was using the CPU."""
+
+    def age_s(self, now: Instant) -> float:
+        return now - self.since - self.excused_s
 
 
 class Worker:
@@ -49,14 +57,21 @@ class Worker:
     def finished(self, now: Instant, task: int) -> Running:
         """A task has returned."""
         running = self._running.pop(task)
-        if not running.host.dropped:
-            usual = self._usual_s.setdefault(running.host.session, {})
-            usual[running.job.rank] = max(usual.get(running.job.rank, 0.0), now - running.since)
+        usual = self._usual_s[running.host.session] = self._usual_s.pop(running.host.session, {})
+        usual[running.job.rank] = max(usual.get(running.job.rank, 0.0), now - running.since)
+        if len(self._usual_s) > _SESSIONS_KEPT:
+            del self._usual_s[next(iter(self._usual_s))]
         running.host.tasks_done += 1
         # The next task was queued behind this one, so it starts now.
         for other in self._running.values():
             other.since = now
         return running
+
+    def active(self, now: Instant) -> None:
+        """The running task uses the CPU. If none of its kind has finished yet, nothing says that it takes too long."""
+        running = next(iter(self._running.values()), None)
+        if running is not None and running.job.rank not in self._usual_s.get(running.host.session, {}):
+            running.excused_s = min(now - running.since, self._limits.worker_first_result_s)
 
     def skip(self, gap_s: float) -> None:
         """This process and its worker were paused, so that time does not count."""
@@ -67,14 +82,10 @@ class Worker:
         """Hosts of tasks that have not returned."""
         return [running.host for running in self._running.values()]
 
-    def forget(self, session: SessionId) -> None:
-        """It has no host here any more."""
-        self._usual_s.pop(session, None)
-
     def oldest(self, now: Instant) -> tuple[float, float]:
         """The age of the oldest task, for which all sessions wait, and how long such a task usually takes."""
-        oldest = min(self._running.values(), key=lambda running: running.since, default=None)
-        return (0.0, 0.0) if oldest is None else (now - oldest.since, self._usual(oldest))
+        oldest = next(iter(self._running.values()), None)
+        return (0.0, 0.0) if oldest is None else (oldest.age_s(now), self._usual(oldest))
 
     def _usual(self, running: Running) -> float:
         return self._usual_s.get(running.host.session, {}).get(running.job.rank, 0.0)
@@ -82,8 +93,7 @@ class Worker:
     def hanging(self, now: Instant) -> SessionId | None:
         """A session that has left, but whose task will never return. A hanging kernel cannot be stopped, and all others wait for it."""
         limits = self._limits
-        for running in self._running.values():
-            hanging_s = max(limits.task_age_factor * self._usual(running), limits.task_age_floor_s)
-            if running.host.dropped and now - running.since > limits.task_hopeless_factor * hanging_s:
-                return running.host.session
-        return None
+        age_s, usual_s = self.oldest(now)
+        if age_s <= limits.task_hopeless_factor * max(limits.task_age_factor * usual_s, limits.task_age_floor_s):
+            return None
+        return next((host.session for host in self.busy() if host.dropped), None)

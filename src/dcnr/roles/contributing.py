@@ -12,17 +12,34 @@ import os
 import signal
 import sys
 import threading
-from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, BinaryIO
 
+from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
 from dcnr.pnode import model_tasks
 from dcnr.runtime import frames
-from dcnr.runtime.ports import Executor, TensorTable
+from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorTable
 from dcnr.runtime.worker import outcome
 from dcnr.session.recipe import PORTABLE
+
+
+class _Tracked:
+    """Implements :class:`~dcnr.runtime.ports.MemberCalls`, and has the threads that wait for the member in ``waiting``."""
+
+    def __init__(self, calls: MemberCalls, waiting: set[int]) -> None:
+        self._calls, self._waiting = calls, waiting
+
+    def call(self, parcel: Parcel) -> Parcel:
+        self._waiting.add(threading.get_ident())
+        try:
+            return self._calls.call(parcel)
+        finally:
+            self._waiting.discard(threading.get_ident())
+
+    def close(self) -> None:
+        self._calls.close()
 
 
 class _Worker:
@@ -42,6 +59,13 @@ class _Worker:
         threading.Thread(target=self._listen, name="tasks", daemon=True).start()
         while not self._run_next(self._others):
             pass
+
+    def keep_alive(self, waiting: set[int]) -> None:
+        """Tell the PNode's watchdog when threads wait for members of the group, which have watchdogs of their own. Never returns."""
+        while True:
+            threading.Event().wait(LIMITS.worker_check_s)
+            if waiting:
+                self._tell(frames.ALIVE, 0, b"")
 
     def _have_threads(self, count: int) -> None:
         for _ in range(self._threads, count):
@@ -118,8 +142,11 @@ def main() -> int:
 
         node_packages.install()
         table = CountedTable(TorchBackend())
-        executor = ModelExecutor(table, HomeObjects(Path(home)), partial(connect, Path(home)))
-        _Worker(executor, table, sys.stdin.buffer, told).run(int(threads))
+        waiting: set[int] = set()
+        executor = ModelExecutor(table, HomeObjects(Path(home)), lambda to: _Tracked(connect(Path(home), to), waiting))
+        worker = _Worker(executor, table, sys.stdin.buffer, told)
+        threading.Thread(target=worker.keep_alive, args=(waiting,), name="keepalive", daemon=True).start()
+        worker.run(int(threads))
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.
 
 

@@ -6,10 +6,11 @@ Large packages are imported inside functions, so that importing this module load
 
 from __future__ import annotations
 
+import json
 import signal
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -18,11 +19,11 @@ from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.machine import Member
 from dcnr.protocol.messages import Capabilities
-from dcnr.roles.process import end_process, process_in
+from dcnr.roles.process import Restart, end_process, process_in
 
 if TYPE_CHECKING:
     from dcnr.adapters.grpc.group import Leader
-    from dcnr.runtime.ports import MemberCalls
+    from dcnr.runtime.ports import MemberCalls, Parcel
 
 SECRET = "group.secret"
 """The file in the home of a leader. Without it, the next start has a new secret."""
@@ -72,12 +73,15 @@ def run_member(
     portable: bool,
     low_priority: bool,
     tell: Callable[[str], None],
+    restart_with: Sequence[str] = (),
 ) -> NoReturn:
-    """Lend this machine to the leader at an address, whenever that is there, until a signal ends the process.
+    """Lend this machine to the leader at an address, whenever that is there, until a signal ends the process. If a computation hangs, the
+    process starts again, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
 
     Raises :class:`~dcnr.errors.Refused`, and :class:`~dcnr.errors.Unavailable` (home, memory)."""
     from dcnr.roles.pnode import lower_priority, measure_capabilities
 
+    restart = Restart(restart_with)
     if low_priority:
         lower_priority()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -88,8 +92,25 @@ def run_member(
         from dcnr.adapters.grpc.group import Secret, lend
         from dcnr.adapters.torch.remote_part import LentPart
         from dcnr.network.memory import mb
+        from dcnr.runtime.watchdog import Backoff, WatchedExecutor
 
         shown, part, waits = Secret(secret), LentPart(tell), False
+
+        def method_of(parcel: Parcel) -> str:
+            if (method := str(json.loads(parcel[0])[1])) == "open":
+                watched.reset()
+            return method
+
+        def restart_after_hang() -> None:
+            tell(f"starting again, because {watched.wait_for_hang()}")
+            restart()
+
+        def idle(reason: str) -> None:
+            if reason:
+                tell(f"waiting: {reason}")
+
+        watched = WatchedExecutor(part, method_of, LIMITS, Backoff(restart.factor))
+        threading.Thread(target=restart_after_hang, name="watchdog", daemon=True).start()
 
         def accepted() -> None:
             nonlocal waits
@@ -98,7 +119,7 @@ def run_member(
 
         while True:
             try:
-                lend(shown, leader, own, part, accepted)
+                lend(shown, leader, own, watched, accepted, idle)
             except Unreachable as error:
                 part.close()
                 if not waits:

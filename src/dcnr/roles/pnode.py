@@ -15,6 +15,7 @@ import platform
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -26,6 +27,7 @@ from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused, Unavailable, 
 from dcnr.ids import PeerId
 from dcnr.protocol.messages import Capabilities, Register, Registered
 from dcnr.roles.process import (
+    Restart,
     announce_ready,
     end_process,
     host_of,
@@ -94,6 +96,7 @@ def run_pnode(
     lead: str = "",
     tell_group: Callable[[str], None] = logger.info,
     page: Page | None = None,
+    restart_with: Sequence[str] = (),
 ) -> NoReturn:
     """Run a PNode until it gets a signal, then exit the process.
 
@@ -109,7 +112,8 @@ def run_pnode(
     other programs that need it. ``name``: what others call this machine (:mod:`dcnr.membership.names`). ``serving_threads``: for
     answers to questions, at most; 0 = one for each core. ``lead``: the address at which it accepts the members of a group
     (:mod:`dcnr.roles.group`); ``tell_group`` hears how they join, and who is there. ``page``: for the volunteer of a
-    community; it needs ``tell``.
+    community; it needs ``tell``. ``restart_with``: the arguments of ``dcnr`` with which the process starts again if its compute thread
+    hangs; none = its own command line.
 
     Raises :class:`AddressInUse`, :class:`UsageError`, :class:`Unavailable` (home), and :class:`NotAdmitted`.
     """
@@ -118,6 +122,7 @@ def run_pnode(
     from dcnr.membership.names import check_machine_name, invented
 
     check_machine_name(name)
+    restart = Restart(restart_with)
     if low_priority:
         lower_priority()
     nearby = None if store is None else open_nearby(store)
@@ -148,7 +153,7 @@ def run_pnode(
             capabilities = replace(capabilities, upload_limit_bytes_per_s=float(limit))
         if importlib.util.find_spec("pyarrow") is not None:  # Tables cannot be read without it.
             capabilities = replace(capabilities, data_from=tuple(data_from))
-        code = asyncio.run(
+        code, hung = asyncio.run(
             _pnode(
                 _PNode(
                     bootstrap=bootstrap,
@@ -168,6 +173,7 @@ def run_pnode(
                     lead=lead,
                     tell_group=tell_group,
                     page=page,
+                    hang_factor=restart.factor,
                 ),
                 folder,
                 capabilities,
@@ -177,7 +183,9 @@ def run_pnode(
     if page is not None and page.wanted is not None:
         page.restart(*page.wanted)
     if tell is not None:
-        tell("ended")
+        tell(f"starting again, because {hung}" if hung else "ended")
+    if hung:
+        restart()
     # Do not exit normally: unloading torch takes a second, and the compute thread may still run.
     end_process(code)
 
@@ -219,9 +227,11 @@ class _PNode:
     lead: str
     tell_group: Callable[[str], None]
     page: Page | None
+    hang_factor: int
 
 
-async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities, sink: EventSink) -> int:
+async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities, sink: EventSink) -> tuple[int, str]:
+    """Returns the exit code, and the reason if the process has to start again."""
     from dcnr.adapters.grpc.client import OrchestratorClient
     from dcnr.adapters.grpc.data_client import DataClient
     from dcnr.adapters.grpc.link import Pace
@@ -331,7 +341,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
         bootstrap=bootstrap,
         fence=folder.load(FENCE),
         continuation=folder.load(CONTINUATION),
-        limits=LIMITS,
+        limits=replace(LIMITS, task_hopeless_factor=LIMITS.task_hopeless_factor * options.hang_factor),
         seed=seed_of(folder),
         community=None if member is None else member.community,
         presence=None if member is None else presence(member.security, folder),
@@ -369,7 +379,8 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     def report(verdict: Verdict) -> None:
         """How others reach this machine: for `dcnr doctor`, and in short for the volunteer."""
         nonlocal told
-        folder.persist_own(REACHABILITY, json.dumps(asdict(verdict)).encode())
+        with suppress(OSError):  # The status line tells of a full disk.
+            folder.persist_own(REACHABILITY, json.dumps(asdict(verdict)).encode())
         if options.tell is not None and verdict.state != told:
             reason = f": {verdict.reason}. What helps: {verdict.advice}" if verdict.state == UNREACHABLE else ""
             options.tell(f"for other PNodes, this machine is {verdict.state}{reason}")
@@ -422,8 +433,8 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
         tasks.append(asyncio.create_task(announce_group()))
     if reach is not None:
         tasks.append(asyncio.create_task(reach.run()))
-    if options.tell is not None:
-        narrator = Narrator(machine, options.tell, security)
+    if options.tell is not None or leader is not None:
+        narrator = Narrator(machine, options.tell or logger.info, security, None if leader is None else leader.note)
         tasks.append(asyncio.create_task(narrator.run()))
         if options.page is not None:
             volunteer = Volunteer(options.page, narrator, capabilities, folder.path / PAUSED, driver.shutdown)
@@ -442,7 +453,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
         if liar is not None:
             transfer = liar.transfer(transfer)
         try:
-            return await driver.run(
+            code = await driver.run(
                 machine,
                 Ports(
                     links=hub,
@@ -464,6 +475,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
             await mapper.close()
             if leader is not None:
                 await leader.close()
+    return code, machine.hung
 
 
 def _fail(error: DCNRError) -> NoReturn:

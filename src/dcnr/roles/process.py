@@ -13,6 +13,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
@@ -38,6 +39,7 @@ logger = logging.getLogger(__name__)
 
 
 _PR_SET_PDEATHSIG = 1  # Of linux/prctl.h.
+_HANG_FACTOR = "DCNR_HANG_FACTOR"
 
 
 def state_folder() -> Path:
@@ -74,6 +76,27 @@ def end_process(code: int) -> NoReturn:
     logging.shutdown()
     sys.stdout.flush()
     os._exit(code)
+
+
+class Restart:
+    """Replaces this process with a new start of the program, because a thread that hangs cannot be ended in another way.
+
+    Make it before the environment is changed. ``arguments``: of ``dcnr``; none = the command line of this process.
+    """
+
+    def __init__(self, arguments: Sequence[str] = ()) -> None:
+        self._command = ["-P", "-m", "dcnr.cli.main", *arguments] if arguments else sys.orig_argv[1:]
+        self._variables, self._started_at = dict(os.environ), time.monotonic()
+        inherited = os.environ.get(_HANG_FACTOR, "")
+        self.factor = int(inherited) if inherited.isdecimal() else 1
+        """On the timeouts for hangs. It doubles with each restart that soon follows another, so a slow machine is not restarted for ever."""
+
+    def __call__(self) -> NoReturn:
+        proven = time.monotonic() - self._started_at > LIMITS.worker_proven_s * self.factor
+        variables = self._variables | {_HANG_FACTOR: str(2 if proven else 2 * self.factor)}
+        logging.shutdown()
+        sys.stdout.flush()
+        os.execve(sys.executable, [sys.executable, *self._command], variables)
 
 
 async def listen_on(

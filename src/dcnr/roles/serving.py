@@ -69,6 +69,12 @@ def _tell(told: BinaryIO, state: dict[str, Any]) -> None:
     told.flush()
 
 
+def _echo(told: BinaryIO) -> None:
+    """Answer the keepalive of the PNode's watchdog. Only the thread that computes does so."""
+    told.write(frames.pack(frames.ALIVE, 0))
+    told.flush()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedModel:
     """A model, or a part of it."""
@@ -157,7 +163,11 @@ def _compute_part(model: LoadedModel, inbox: Inbox, told: BinaryIO) -> None:
     decoder = model.decoder
     _tell(told, _state(model))
     while True:
-        group, work, values = unpack_work(inbox.get()[2])
+        kind, _, data = inbox.get()
+        if kind == frames.ALIVE:
+            _echo(told)
+            continue
+        group, work, values = unpack_work(data)
         tensors = compute(decoder, work, [values[key] for key in decoder.entering])
         if model.part + 1 == model.parts:
             data = pack_chosen(group, choose(tensors[0], work.questions, model.vocabulary))
@@ -255,7 +265,10 @@ class _Answers:
         from dcnr.protocol.messages import Answered
         from dcnr.trust.answers import AnswerReceipt
 
-        if kind == frames.PART:
+        if kind == frames.ALIVE:
+            self._look()
+            _echo(self._told)
+        elif kind == frames.PART:
             group, chosen = unpack_chosen(data)
             self._finish(self._groups[group], chosen, *self._away.pop(group))
         elif kind == frames.END:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable, UsageError
 from dcnr.membership.names import invented
-from dcnr.pnode.activity import sentence, trust
+from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
 
 if TYPE_CHECKING:
@@ -30,11 +30,26 @@ _MEMORY_LEAST = 1 << 20
 
 
 class Narrator:
-    """Tells what the PNode does, and if it does nothing, why."""
+    """Tells what the PNode does, and if it does nothing, why. ``tell_member`` gets the address of each member of its group, and why that is
+    idle."""
 
-    def __init__(self, machine: PNodeMachine, tell: Callable[[str], None], security: Security | None) -> None:
-        self.machine, self.security, self._tell = machine, security, tell
-        self.doing, self.since_unix_s = "starting", time.time()
+    def __init__(
+        self,
+        machine: PNodeMachine,
+        tell: Callable[[str], None],
+        security: Security | None,
+        tell_member: Callable[[str, str], None] | None = None,
+    ) -> None:
+        self.machine, self.security, self._tell, self._tell_member = machine, security, tell, tell_member
+        self.doing = self._lasting = "starting"
+        self.since_unix_s = time.time()
+        """When the status without short work has last changed."""
+        self._before: Activity | None = None
+        self._status: m.Status | None = None
+        self._reason, self._asked_at = "", 0.0
+        """Why there is no status, and when the orchestrator was last asked for it."""
+        self._operator: str | None = None
+        self._mentioned: set[str] = set()
 
     async def ask(self, message: m.Message) -> Any:
         """The answer of an orchestrator. Raises :class:`DCNRError`."""
@@ -46,26 +61,38 @@ class Narrator:
             return await client.call(message, LIMITS.dial_timeout_s)
 
     async def run(self) -> None:
-        status, reason = None, ""
-        operator: str | None = None
-        before, asked_at = None, 0.0
         while True:
-            activity, now = self.machine.activity(), time.monotonic()
-            due = activity != before or now - asked_at >= _ASK_S
-            before = activity
-            if due and activity.linked and not activity.hosted:
-                asked_at, status, reason = now, None, ""
-                try:
-                    status = await self.ask(m.GetStatus())
-                except DCNRError as error:
-                    reason = str(error)
-            if (new := sentence(activity, status, reason)) != self.doing:
-                self.doing, self.since_unix_s = new, time.time()
-                self._tell(new)
-            if self.security is not None and self.security.community.operator not in (None, operator):
-                operator = self.security.community.operator
-                self._tell(trust(operator))
+            await self.update()
             await asyncio.sleep(_NARRATE_S)
+
+    async def update(self) -> None:
+        """Tell what has changed. Short work does not change the status, and is mentioned once."""
+        current, now = self.machine.activity(), time.monotonic()
+        activity, before = current.lasting(), self._before
+        self._before = activity
+        if activity.restart is not None and (before is None or activity.restart != before.restart):
+            self._tell(f"restarting the worker: {activity.restart.reason}")
+        unused = not activity.hosted or not all(activity.members.values())
+        if activity.linked and unused and (activity != before or now - self._asked_at >= _ASK_S):
+            self._asked_at, self._status, self._reason = now, None, ""
+            try:
+                self._status = await self.ask(m.GetStatus(peer=self.machine.peer))
+            except DCNRError as error:
+                self._reason = str(error)
+        self.doing = sentence(current, self._status, self._reason)
+        if (lasting := sentence(activity, self._status, self._reason)) != self._lasting:
+            self._lasting, self.since_unix_s = lasting, time.time()
+            self._tell(lasting)
+        for occasional in current.occasional():
+            if occasional not in self._mentioned:
+                self._mentioned.add(occasional)
+                self._tell(occasional)
+        if self.security is not None and self.security.community.operator not in (None, self._operator):
+            self._operator = self.security.community.operator
+            self._tell(trust(self._operator))
+        if self._tell_member is not None:
+            for address, computes in activity.members.items():
+                self._tell_member(address, "" if computes else member_sentence(activity, self._status))
 
 
 @dataclass(slots=True, kw_only=True)

@@ -280,6 +280,10 @@ class Driver:
                 self._start(self._transfers.discard(effect), effect)
             case e.Delete():
                 self._start(self._transfers.delete(effect), effect)
+            case e.ScanHome():
+                self._start(self._transfers.scan(), effect)
+            case e.Evict(objects=objects):
+                self._start(self._transfers.evict(objects), effect)
             case e.Admit(session=session, token=token):
                 assert ports.admit is not None
                 ports.admit(session, token)

@@ -1,4 +1,4 @@
-"""Frames between a PNode and its serving processes: a kind, the number of an answer, and bytes."""
+"""Frames between a PNode and its worker processes: a kind, the number of an answer or a task, and bytes."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ PART = 3
 """For another part of a split model, whose number this is, or from it."""
 AGAIN = 4
 """JSON: the receipt of an answer whose tokens are to be drawn again, and parts of these tokens."""
+ALIVE = 5
+"""A keepalive. A serving process echoes it between two steps. A data-parallel worker sends it while it waits for a member of its group."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:

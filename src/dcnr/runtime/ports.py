@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
-from dcnr.machine import Handle, TensorRef
+from dcnr.machine import Handle, HomeScanned, TensorRef
 from dcnr.protocol.messages import Ask, Message, RowsRef, Signed, TensorFrame
 from dcnr.session.dataset import Column, Manifest
 
@@ -169,6 +169,14 @@ class Home(Protocol):
 
     def settle(self, session: SessionId, step: int | None) -> None:
         """Delete the retained tensors of the steps up to this one; ``None`` = all."""
+        ...
+
+    def scan(self) -> HomeScanned:
+        """List what the home holds for sessions and models. Raises nothing."""
+        ...
+
+    def evict(self, objects: Sequence[Sha256]) -> None:
+        """Delete cached weights and shards."""
         ...
 
     def weights(self, sha256: Sha256) -> str | None:

@@ -17,11 +17,13 @@ from dataclasses import dataclass, field
 from queue import SimpleQueue
 from typing import Any
 
+from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
 from dcnr.machine import Computed, ComputeFailed, Event
 from dcnr.runtime import frames
 from dcnr.runtime.forks import Process
+from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 
 logger = logging.getLogger(__name__)
 
@@ -31,26 +33,33 @@ PROGRAM = "dcnr.roles.contributing"
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Child:
+    watchdog: Watchdog
     sent: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
     """Frames for it; ``None`` = it is to end."""
-    open: set[int] = field(default_factory=set)
-    """Tasks without a result."""
+    open: dict[int, str] = field(default_factory=dict)
+    """Tasks without a result, with the names of their types."""
     thread: threading.Thread | None = None
     process: Process | None = None
+    watching: asyncio.Task[None] | None = None
 
 
 class ProcessWorker:
     """Has the methods of :class:`~dcnr.runtime.worker.ThreadWorker`. Call them on the loop's thread, except :meth:`stop`.
 
-    If the process dies, all its tasks fail, and the next one starts another process, which knows nothing of them.
+    If the process dies or hangs, all its tasks fail, and the next one starts another process, which knows nothing of them.
     """
 
     def __init__(
-        self, start: Callable[[], Process], pack: Callable[[Any], bytes], unpack: Callable[[bytes], Any]
+        self,
+        start: Callable[[], Process],
+        pack: Callable[[Any], bytes],
+        unpack: Callable[[bytes], Any],
+        limits: Limits = LIMITS,
     ) -> None:
         """``start``: a process of :data:`PROGRAM`. ``pack`` makes
         bytes of a task, ``unpack`` a result of bytes."""
         self._start, self._pack, self._unpack = start, pack, unpack
+        self._limits, self._backoff = limits, Backoff()
         self._child: _Child | None = None
 
     def start(self, loop: asyncio.AbstractEventLoop, post: Callable[[Event], None]) -> None:
@@ -60,10 +69,11 @@ class ProcessWorker:
     def submit(self, task: int, what: Any) -> None:
         """The tensors of the task may be released afterwards."""
         if self._child is None:
-            child = self._child = _Child()
+            child = self._child = _Child(watchdog=Watchdog(self._limits, self._backoff))
             child.thread = threading.Thread(target=self._run, args=(child,), name="computing process", daemon=True)
             child.thread.start()
-        self._child.open.add(task)
+            child.watching = self._loop.create_task(self._watch(child), name="watchdog")
+        self._child.open[task] = type(what).__name__
         self._child.sent.put(frames.pack(frames.DATA, task, self._pack(what)))
 
     def cancel(self, task: int) -> None:
@@ -83,6 +93,16 @@ class ProcessWorker:
         if child.process is not None:
             child.process.kill()
         return False
+
+    async def _watch(self, child: _Child) -> None:
+        """Kill the process if it hangs. Its tasks fail at once, because a process that is stuck in the kernel may never end."""
+        while child is self._child:
+            await asyncio.sleep(self._limits.worker_check_s)
+            if (process := child.process) is not None:
+                cpu_s = await asyncio.to_thread(cpu_seconds, process.pid)
+                if reason := child.watchdog.check(child.open.values(), cpu_s):
+                    process.kill()
+                    self._ended(child, reason)
 
     def _run(self, child: _Child) -> None:
         """The thread of a process: starts it, and reads what it says until it ends."""
@@ -110,9 +130,14 @@ class ProcessWorker:
             logger.debug("the loop ended before the process")
 
     def _answered(self, child: _Child, kind: int, task: int, data: bytes) -> None:
+        if kind == frames.ALIVE:
+            child.watchdog.blocked()
+            return
+        if task not in child.open:  # It has failed already, because the process was killed.
+            return
         if kind == frames.STATE:  # It ends after this.
             self._forget(child)
-        child.open.discard(task)
+        child.watchdog.finished(child.open.pop(task))
         if kind == frames.END:
             failed = json.loads(data)
             vnode = VNodeId(failed["vnode"]) if failed["vnode"] else None
@@ -122,7 +147,8 @@ class ProcessWorker:
 
     def _ended(self, child: _Child, reason: str) -> None:
         self._forget(child)
-        for task in sorted(child.open):
+        failed, child.open = child.open, {}
+        for task in sorted(failed):
             self._post(ComputeFailed(task=task, reason=reason))
 
     def _forget(self, child: _Child) -> None:

@@ -10,6 +10,7 @@ import hashlib
 import hmac
 import json
 import logging
+import subprocess
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
@@ -24,6 +25,7 @@ from dcnr.protocol.messages import AnswerAudited, Ask, PartData, ServeModel, Sig
 from dcnr.runtime import frames
 from dcnr.runtime.forks import Process
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
+from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.serving.questions import check
 from dcnr.trust.answers import ANSWER, AnswerReceipt
 
@@ -40,6 +42,9 @@ _End = DCNRError | None
 class _Process:
     model: ServeModel
     told: Served
+    watchdog: Watchdog
+    pending: tuple[str, ...] = ()
+    """What the watchdog waits for: the end of loading, or the echo of a keepalive."""
     tokens: tuple[str, ...] = ()
     read: str = ""
     """Newest token for the weights; '' = that of the model."""
@@ -51,6 +56,10 @@ class _Process:
     stopping: bool = False
     over: asyncio.Event = field(default_factory=asyncio.Event)
     """It is to end now."""
+
+    def finish_pending(self) -> None:
+        self.watchdog.finished(*self.pending)
+        self.pending = ()
 
     def send(self, kind: int, number: int, data: bytes = b"") -> None:
         """Dropped if the process has ended."""
@@ -77,6 +86,7 @@ class ServingProcesses:
         self._sign = sign
         self._running: dict[str, _Process] = {}
         self._numbers = count(1)
+        self._backoff = Backoff()
 
     # --- effects -----------------------------------------------------------------------------------------------
 
@@ -106,7 +116,8 @@ class ServingProcesses:
     ) -> Coroutine[Any, Any, None]:
         """Serve a model until it is stopped, or fails. It can be stopped before the returned work has begun."""
         model: ServeModel = effect.model
-        one = _Process(model=model, told=Served(serving=model.serving, state="loading"))
+        told = Served(serving=model.serving, state="loading")
+        one = _Process(model=model, told=told, watchdog=Watchdog(self._limits, self._backoff))
         self._running[model.serving] = one
         if len(self._running) == 1:
             self._yield_processor(True)
@@ -118,28 +129,42 @@ class ServingProcesses:
         model = one.model
         working = asyncio.create_task(self._work(one, effect, transfer, links, post))
         stopped = asyncio.create_task(one.over.wait())
+        hung = asyncio.create_task(self._wait_for_hang(one))
+        tasks = working, stopped, hung
         try:
-            await asyncio.wait({working, stopped}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             del self._running[model.serving]
             if not self._running:
                 self._yield_processor(False)
-            working.cancel()
-            stopped.cancel()
-            await asyncio.wait({working, stopped})
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
             if one.process is not None:
                 one.process.kill()
-                await asyncio.to_thread(one.process.wait)
+                with suppress(subprocess.TimeoutExpired):  # It is stuck in the kernel.
+                    await asyncio.to_thread(one.process.wait, self._limits.worker_idle_s)
             if one.writing is not None:
                 one.writing.close()
             for answer in one.answers.values():
                 answer.put_nowait(Unavailable("the process that computed the answer has ended"))
-        reason = "" if working.cancelled() else working.result()
+        reason = next((task.result() for task in (hung, working) if not task.cancelled()), "")
         if reason and not one.stopping:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
             post(Served(serving=model.serving, state="failed", reason=reason))
         else:
             post(Served(serving=model.serving, state="ended"))
+
+    async def _wait_for_hang(self, one: _Process) -> str:
+        """Returns the reason. Keepalives also find a process that hangs while it has no requests."""
+        while True:
+            await asyncio.sleep(self._limits.worker_check_s)
+            cpu_s = 0.0 if one.process is None else await asyncio.to_thread(cpu_seconds, one.process.pid)
+            if reason := one.watchdog.check(one.pending, cpu_s):
+                return reason
+            if one.told.state == "ready" and not one.pending:
+                one.pending = ("step",)
+                one.send(frames.ALIVE, 0)
 
     async def _work(
         self, one: _Process, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
@@ -165,6 +190,7 @@ class ServingProcesses:
                 "positions": model.positions,
             }
             one.send(frames.STATE, 0, json.dumps(request).encode())
+            one.pending = ("load",)
             while True:
                 kind, number, size = frames.unpack(await told.readexactly(frames.HEAD_BYTES))
                 data = await told.readexactly(size)
@@ -180,8 +206,12 @@ class ServingProcesses:
                         state.pop("context", one.context),
                         state.pop("vocabulary", one.vocabulary),
                     )
+                    if one.told.state == "loading":
+                        one.finish_pending()
                     one.told = replace(one.told, state="ready", progress=1.0, **state)
                     post(one.told)
+                elif kind == frames.ALIVE:
+                    one.finish_pending()
                 elif kind == frames.PART:
                     message = PartData(serving=model.serving, part=number, data=data)
                     links.send(model.parts[number].host.peer, message)

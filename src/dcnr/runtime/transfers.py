@@ -9,7 +9,7 @@ import asyncio
 import concurrent.futures
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from dcnr.config import Limits
@@ -181,6 +181,16 @@ class Transfers:
             )
         except OSError as error:
             logger.warning("objects of session %s could not be deleted: %s", effect.session, error)
+
+    async def scan(self) -> None:
+        """In a thread of its own, so that it does not wait for large states."""
+        self._post(await asyncio.to_thread(self._home.scan))
+
+    async def evict(self, objects: Sequence[Sha256]) -> None:
+        try:
+            await self._loop.run_in_executor(self._thread, self._home.evict, objects)
+        except OSError as error:
+            logger.warning("cached objects could not be deleted: %s", error)
 
     # --- tensors -------------------------------------------------------------------------------------------
 

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ctypes
 import logging
 import os
 import queue
 import sys
 import threading
+import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.machine import Computed, ComputeFailed, Event
+from dcnr.machine import Computed, ComputeFailed, Event, WorkerActive
 from dcnr.runtime.ports import Executor
 
 logger = logging.getLogger(__name__)
@@ -40,12 +44,25 @@ class ThreadWorker:
         self._order: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         self._waiting: dict[int, Any] = {}
         self._thread: threading.Thread | None = None
+        self._current: tuple[int, Callable[[], float]] | None = None
+        """The running task, and the CPU clock of its thread."""
 
     def start(self, loop: asyncio.AbstractEventLoop, post: Callable[[Event], None]) -> None:
         """``post`` is called on the loop's thread with each outcome."""
         self._loop = loop
         self._post = post
         self._begin(yields=False)
+        self._check(None, 0.0)
+
+    def _check(self, before: int | None, before_cpu_s: float) -> None:
+        """Post :class:`WorkerActive` if the task of the previous check is still computing."""
+        task, cpu_s = None, 0.0
+        if (current := self._current) is not None:
+            with contextlib.suppress(OSError):  # The thread has just ended.
+                task, cpu_s = current[0], current[1]()
+        if task is not None and task == before and cpu_s > before_cpu_s:
+            self._post(WorkerActive())
+        self._loop.call_later(LIMITS.worker_check_s, self._check, task, cpu_s)
 
     def _begin(self, *, yields: bool) -> None:
         before = self._thread
@@ -83,11 +100,14 @@ class ThreadWorker:
             before.join()
         if yields:
             _lower_priority()
+        clock = _cpu_clock()
         while (task := self._next()) is not None:
             what = self._waiting.pop(task, None)
             if what is None:
                 continue
+            self._current = task, clock
             done = outcome(self._executor, task, what)
+            self._current = None
             # Both may refer to tensors, which must be freed while the thread waits for its next task.
             del what
             try:
@@ -119,6 +139,13 @@ def outcome(executor: Executor, task: int, what: Any) -> Computed | ComputeFaile
         # The border of the compute thread, which catches everything; the state machine decides what a failed task means.
         logger.exception("compute task %d (%s) failed unexpectedly", task, type(what).__name__)
         return ComputeFailed(task=task, reason=f"{type(error).__name__}: {error}")
+
+
+def _cpu_clock() -> Callable[[], float]:
+    """The CPU clock of this thread, which other threads can read. Where there is none, that of the process."""
+    if sys.platform != "linux":
+        return time.process_time
+    return partial(time.clock_gettime, time.pthread_getcpuclockid(threading.get_ident()))
 
 
 def _lower_priority() -> None:

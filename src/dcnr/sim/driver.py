@@ -166,6 +166,8 @@ class Driver(Timeline):
                 self._discard(process, process.guarded if guarded else process.snapshots, session, keep)
             case e.Delete(session=session, objects=objects, own=own):
                 self._delete(process, session, objects, own=own)
+            case e.ScanHome():
+                self.after(1, lambda: self.deliver(process, _scanned(process)), process)
             case e.Admit(session=session, token=token):
                 before = process.admitted.pop(session, ())
                 if token:  # Like the real shelf, also accept the previous token.
@@ -214,3 +216,11 @@ class Driver(Timeline):
                     del found[key]
 
         self.at_us(self.now_us + self.random.randint(200, 5_000), land)
+
+
+def _scanned(process: Process) -> e.HomeScanned:
+    """What the home of a PNode holds. Simulated homes cache nothing, and their files never get old."""
+    names = {session for session, _ in (*process.snapshots, *process.guarded)}
+    names.update(session for session, steps in process.retained.items() if steps)
+    problem = "the disk of its home folder is full" if process.full else ""
+    return e.HomeScanned(sessions=dict.fromkeys(sorted(names), 0.0), problem=problem)

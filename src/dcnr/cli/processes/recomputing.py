@@ -9,16 +9,20 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import os
 import tempfile
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dcnr.adapters.torch.environment import variables
+from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.runtime.forks import FORK_SERVERS, can_fork, computing
+from dcnr.runtime.forks import FORK_SERVERS, Process, can_fork, computing
+from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
 from dcnr.trust.recomputation import RecordedSteps, Verdict, compared, plan
@@ -30,7 +34,8 @@ if TYPE_CHECKING:
 def answers(
     module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
 ) -> Iterator[Any]:
-    """Run ``python -m MODULE ARGUMENTS`` as a numeric class needs it, and yield its JSON lines. Raises :class:`ComputeError` if it fails.
+    """Run ``python -m MODULE ARGUMENTS`` as a numeric class needs it, and yield its JSON lines. Raises :class:`ComputeError` if it fails
+    or hangs.
 
     ``kernels``: more variables, which are read while torch is loaded."""
     # A server sets these variables itself. With them, it would not be the one of the PNodes of this process.
@@ -41,17 +46,35 @@ def answers(
         process = FORK_SERVERS.popen(module, [*map(str, arguments)], environment, complaints, loaded)
         assert process.stdin is not None
         assert process.stdout is not None
+        over, hung = threading.Event(), list[str]()
+        threading.Thread(target=_kill_if_hung, args=(process, over, hung), name="watchdog", daemon=True).start()
         with process.stdin, process.stdout:
             try:
                 yield from map(json.loads, process.stdout)
                 code = process.wait()
             finally:
+                over.set()
                 process.kill()
                 process.wait()
+        if hung:
+            raise ComputeError(f"recomputing failed: {hung[0]}. Run the command again")
         if code != 0:
             complaints.seek(0)
             last = complaints.read().decode(errors="replace").strip().splitlines()[-1:]
             raise ComputeError(f"recomputing failed: {last[0] if last else f'exit {code}'}")
+
+
+def _kill_if_hung(process: Process, over: threading.Event, reasons: list[str]) -> None:
+    """Nobody knows how long the child computes, so only an idle one hangs. It may wait for rows as long as a transfer takes."""
+    limits = replace(
+        LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
+    )
+    watchdog = Watchdog(limits, Backoff())
+    while not over.wait(limits.worker_check_s):
+        if reason := watchdog.check(("recomputing",), cpu_seconds(process.pid)):
+            reasons.append(reason)
+            process.kill()
+            return
 
 
 def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> RecordedSteps:

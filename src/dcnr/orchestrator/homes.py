@@ -1,0 +1,107 @@
+"""Answers the inventories of PNodes (:mod:`dcnr.pnode.home`): which files in their homes nobody needs any more.
+
+The answer follows from the store, so every orchestrator can give it, also for sessions that ended before its start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from dcnr.errors import DCNRError, ProtocolError
+from dcnr.ids import LogIndex, PeerId, SessionId, Sha256
+from dcnr.machine import Instant
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
+from dcnr.orchestrator.requests.releases import StoredReleases
+from dcnr.orchestrator.session.phase import ENDED, Phase
+from dcnr.protocol import messages as m
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.log import log_key, manifest_key
+
+
+class Homes:
+    """See the module's docstring."""
+
+    def __init__(self, effects: Effects, sessions: Sessions, releases: StoredReleases) -> None:
+        self._effects, self._sessions, self._releases = effects, sessions, releases
+        self._busy: set[PeerId] = set()
+        """PNodes whose inventory is being checked."""
+        self._objects: dict[str, frozenset[Sha256]] = {}
+        """The objects that a manifest of a checkpoint or of a dataset names, by its sha256."""
+
+    def heard(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
+        """An inventory costs reads of the store, so those that come too often are dropped. The PNode repeats them."""
+        effects = self._effects
+        if peer not in self._busy and not self._sessions.reading and node.inventory_at <= effects.now:
+            node.inventory_at = Instant(effects.now + effects.limits.home_scan_s / 2)
+            self._busy.add(peer)
+            effects.flows.start(self._answer(peer, inventory), lambda _: self._busy.discard(peer))
+
+    async def _answer(self, peer: PeerId, inventory: m.Inventory) -> None:
+        sessions, limits = self._sessions, self._effects.limits
+        objects = await self._unneeded(inventory.objects[: limits.inventory_objects])
+        names = inventory.sessions[: limits.inventory_sessions]
+        for session in names:
+            await self._refresh(session)
+        # Nothing is awaited from here on, so the answer arrives before the tickets of a session that is resumed later.
+        ended, dormant = [], []
+        for session in names:
+            owner = sessions.owners.get(session)
+            if session in sessions.deleted:
+                ended.append(m.EndedSession(session=session, last=LogIndex(sessions.deleted[session].before)))
+            elif owner is None or owner.phase is Phase.SUSPENDED:
+                dormant.append(session)
+            elif owner.phase in ENDED:
+                ended.append(m.EndedSession(session=session, last=LogIndex(owner.fold.last)))
+        if ended or dormant or objects:
+            self._effects.send(peer, m.Unneeded(ended=tuple(ended), dormant=tuple(dormant), objects=objects))
+
+    async def _refresh(self, session: SessionId) -> None:
+        """Another orchestrator may have created, resumed or deleted the session. The owner of a running one answers for it."""
+        sessions, owner = self._sessions, self._sessions.owners.get(session)
+        if owner is not None:
+            if owner.phase in ENDED:
+                await sessions.fresh(owner)
+            return
+        possible = len(session) == ID_CHARACTERS and session.isascii() and session.isalnum()
+        # A session of another store has no log here, and must not be reported as unreadable.
+        if possible and session not in sessions.deleted and await self._effects.read(log_key(session, 1)) is not None:
+            await sessions.read(session)
+
+    async def _unneeded(self, objects: Iterable[Sha256]) -> tuple[Sha256, ...]:
+        """Those that are not the weights of a release or of a session's newest checkpoint, nor data of an unfinished session. They are
+        cached, so a mistake only costs a download."""
+        rest = set(objects)
+        if rest:
+            await self._releases.fresh()
+            rest -= self._releases.weights()
+        owners = self._sessions.oldest_first() if rest else []
+        for owner in reversed(owners):
+            if rest and (manifest := owner.fold.newest().manifest) is not None:
+                rest -= await self._states(owner.id, manifest)
+            if rest and owner.fold.state not in ENDED - {Phase.SUSPENDED}:
+                rest -= await self._shards(owner.record.dataset)
+        if owners:
+            named = {name for owner in owners for name in (owner.fold.newest().manifest, owner.record.dataset)}
+            self._objects = {name: found for name, found in self._objects.items() if name in named}
+        return tuple(sorted(rest))
+
+    async def _states(self, session: SessionId, manifest: Sha256) -> frozenset[Sha256]:
+        if manifest not in self._objects:
+            data, found = await self._effects.read(manifest_key(session, manifest)), frozenset[Sha256]()
+            with suppress(ProtocolError):  # Nobody can serve it.
+                found = frozenset(state.sha256 for state in Manifest.from_bytes(data or b"", manifest).states.values())
+            self._objects[manifest] = found
+        return self._objects[manifest]
+
+    async def _shards(self, dataset: str) -> frozenset[Sha256]:
+        if dataset not in self._objects:
+            manifest = None
+            with suppress(DCNRError):  # Nobody can read its rows.
+                manifest = await self._effects.dataset(dataset)
+            splits = () if manifest is None or manifest.origin is None else (manifest.train, manifest.validation)
+            columns = (column for split in splits for column in split.shards)
+            self._objects[dataset] = frozenset(shard.sha256 for column in columns for shard in column)
+        return self._objects[dataset]

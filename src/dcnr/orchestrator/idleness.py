@@ -1,0 +1,60 @@
+"""Why sessions do not use a PNode, or the members of its group, in words for its volunteer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dcnr.ids import PeerId
+from dcnr.membership.roster import Node
+from dcnr.network.types import fewer
+from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.contributing.eligibility import missing_software
+from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.session.phase import ENDED, Phase
+
+
+def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool = False) -> str:
+    """The reasons of all unfinished sessions, to follow "the PNode is"; '' = none is known. ``group``: for the members of its group.
+
+    The text does not change from step to step, because the volunteer gets a line for each change."""
+    if node.hung and not node.paused:
+        return "not used, because one of its computations hangs. It restarts itself if that does not end"
+    reasons = []
+    for owner in owners:
+        if owner.fold.state not in ENDED and (
+            reason := _of_group(owner, peer, node) if group else _of(owner, peer, node)
+        ):
+            reasons.append(f"not used by {owner.record.name or owner.record.network_name!r}: {reason}")
+    return "; ".join(fewer(list(dict.fromkeys(reasons))))
+
+
+def _of(owner: Owner, peer: PeerId, node: Node) -> str:
+    if missing := missing_software(owner, node):
+        return missing
+    if owner.phase is Phase.WAITING:
+        return f"the session waits, because {owner.reason}"
+    if not owner.fold.placement or peer in owner.everybody():
+        return ""
+    if owner.fold.contributed:
+        return owner.contributors.obstacle(peer, node)
+    if peer in owner.audits.wrong:
+        return "its results for this session were wrong, or it has held up steps"
+    classes = {spot.numeric_class for spot in owner.fold.placement.values()}
+    if node.capabilities.numeric_class not in classes:
+        return "its bits would differ, because it has another numeric class than the session"
+    return "the session is a pipeline that has enough machines, or needs one with more memory"
+
+
+def _of_group(owner: Owner, peer: PeerId, node: Node) -> str:
+    if owner.fold.contributed and owner.phase is not Phase.WAITING:
+        return _of(owner, peer, node)
+    if not owner.recipe.gradient_bits:
+        return "the session is a pipeline (it has no --gradient-bits), and pipelines use only the leader"
+    if not owner.fold.placement and owner.phase is not Phase.WAITING:
+        return ""
+    if not trusts(owner.effects, node):
+        return (
+            "no trusted PNode or group has room to update the model, and the leader is untrusted. An operator can certify it "
+            f"(dcnr trust issue {peer[:12]})"
+        )
+    return missing_software(owner, node) or "no PNode or group had room to update the model when the session was placed"

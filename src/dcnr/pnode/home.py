@@ -1,0 +1,129 @@
+"""Garbage collection of a PNode's home: deletes the files of sessions and releases that are over, whatever messages the PNode has missed.
+
+The PNode regularly lists its home, and reports what it does not use. Orchestrators answer what nobody needs
+(:mod:`dcnr.orchestrator.homes`). A lost or repeated message does no harm, because the next report follows from the disk again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import TypeVar
+
+from dcnr.config import Limits
+from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary
+from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
+from dcnr.pnode.contributors import Contributors
+from dcnr.pnode.servings import Servings
+from dcnr.pnode.tickets import Hosts
+from dcnr.protocol import messages as m
+
+T = TypeVar("T")
+
+
+class HomeCollector:
+    """See the module's docstring. ``orchestrators`` gives the linked ones. Effects are appended to ``out``."""
+
+    def __init__(
+        self,
+        hosts: Hosts,
+        contributors: Contributors,
+        servings: Servings,
+        orchestrators: Callable[[], Collection[PeerId]],
+        limits: Limits,
+        out: list[Effect],
+    ) -> None:
+        self._hosts, self._contributors, self._servings = hosts, contributors, servings
+        self._orchestrators, self._limits, self._out = orchestrators, limits, out
+        self._scan = HomeScanned()
+        self._scan_at: Instant | None = Instant(0.0)
+        """``None`` while a scan is running."""
+        self._reported: tuple[list[SessionId], list[Sha256]] = [], []
+        self._report_at = Instant(0.0)
+        self._reports = 0
+        self._due: tuple[m.Inventory, ...] = ()
+        self._dormant: dict[SessionId, set[PeerId]] = {}
+        """The orchestrators that have called a session dormant since the newest report."""
+
+    @property
+    def problem(self) -> str:
+        """Why the home cannot be written; '' = it can."""
+        return self._scan.problem
+
+    def time_passed(self, now: Instant) -> None:
+        """Called at least with every heartbeat."""
+        if self._scan_at is not None and self._scan_at <= now:
+            self._scan_at = None
+            self._out.append(ScanHome())
+
+    def link_up(self, now: Instant) -> None:
+        """An orchestrator has connected, which has not seen the inventory."""
+        self._report_at = now
+        self._report(now)
+
+    def scanned(self, now: Instant, scan: HomeScanned) -> None:
+        self._scan, self._scan_at = scan, Instant(now + self._limits.home_scan_s)
+        for name in scan.sessions:
+            if _is_transient(name) and not self._uses(name):
+                self._hosts.purge(name)
+        self._report(now)
+
+    def _report(self, now: Instant) -> None:
+        sessions = [name for name in self._scan.sessions if not _is_transient(name) and not self._uses(name)]
+        objects = self._unused_objects()
+        if (sessions, objects) == self._reported and now < self._report_at:
+            return
+        self._reported, self._report_at = (sessions, objects), Instant(now + self._limits.home_report_s)
+        self._reports += 1
+        self._dormant = {}
+        inventory = m.Inventory(
+            sessions=_page(sessions, self._limits.inventory_sessions, self._reports),
+            objects=_page(objects, self._limits.inventory_objects, self._reports),
+        )
+        self._due = (inventory,) if sessions or objects else ()
+
+    def take_inventory(self) -> tuple[m.Inventory, ...]:
+        """The inventory for the next heartbeat, if one is due."""
+        due, self._due = self._due, ()
+        return due
+
+    def unneeded(self, peer: PeerId, message: m.Unneeded) -> None:
+        """Delete what an orchestrator names, unless it has come into use again."""
+        ages_s = self._scan.sessions
+        for each in message.ended:
+            if (
+                each.session in ages_s
+                and not self._uses(each.session)
+                and self._hosts.newest(each.session) <= each.last
+            ):
+                self._hosts.purge(each.session)
+        for session in message.dormant:
+            if ages_s.get(session, 0.0) > self._limits.home_dormant_s and not self._uses(session):
+                agreed = self._dormant.setdefault(session, set())
+                agreed.add(peer)
+                if agreed.issuperset(self._orchestrators()):  # One with another store may be running it.
+                    self._hosts.purge(session)
+        named = set(message.objects)
+        if objects := tuple(sha256 for sha256 in self._unused_objects() if sha256 in named):
+            self._out.append(Evict(objects=objects))
+
+    def _uses(self, name: SessionId) -> bool:
+        session = SessionId(name.removesuffix(SHARED))
+        retired = (host.session for host in self._hosts.retired)
+        return session in self._hosts or session in self._contributors or session in retired
+
+    def _unused_objects(self) -> list[Sha256]:
+        """Nothing here knows which shards a session reads, so all are in use while there is one."""
+        served = self._servings.weights()
+        shards = () if self._hosts or self._contributors else self._scan.shards
+        return [*(sha256 for sha256 in self._scan.weights if sha256 not in served), *shards]
+
+
+def _is_transient(name: SessionId) -> bool:
+    """Whether the files under a name are only needed while this PNode works on them: those of audits, and the slices of sums and updates."""
+    return is_temporary(name) or name.endswith(SHARED)
+
+
+def _page(items: Sequence[T], size: int, number: int) -> tuple[T, ...]:
+    """At most ``size`` of the items. Consecutive numbers go through all of them."""
+    start = number * size % len(items) if len(items) > size else 0
+    return (*items[start:], *items[:start])[:size]

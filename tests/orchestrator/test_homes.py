@@ -1,0 +1,58 @@
+"""The home of a PNode becomes empty, whatever it has missed."""
+
+from __future__ import annotations
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.ids import SessionId, Sha256
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import Recipe
+from dcnr.sim.process import Process
+from tests.scenarios.stage import Stage
+
+ROUND_S = LIMITS.home_report_s + LIMITS.home_scan_s + 2
+
+
+def with_a_lost_host(steps: int, orchestrators: int = 1) -> tuple[Stage, Process]:
+    recipe = Recipe(steps=steps, batch_size=1, microbatches=1, checkpoint_every=1)
+    stage = Stage(pnodes=2, recipe=recipe, orchestrators=orchestrators, compute_s=0.05)
+    lost = stage.pnodes[1]
+    stage.run_till(lambda: bool(lost.snapshots), "it has a state")
+    stage.kill(lost)
+    stage.run_for(3.0)
+    assert lost.snapshots
+    return stage, lost
+
+
+def restart(stage: Stage, process: Process) -> None:
+    stage.kill(process)
+    stage.start(process)
+
+
+@pytest.mark.parametrize("end", ["finish", "stop", "delete", "suspend"])
+def test_a_pnode_that_was_off_at_the_end_of_a_session_hears_of_it_from_a_later_orchestrator(end: str) -> None:
+    stage, lost = with_a_lost_host(12 if end == "finish" else 1000)
+    if end == "finish":
+        stage.run_to_end()
+    for action in {"finish": [], "delete": ["stop", "delete"]}.get(end, [end]):
+        assert isinstance(stage.ask(m.ControlSession(session=stage.session, action=action), for_s=3.0)[0], m.Controlled)
+    restart(stage, stage.orchestrator)
+    stage.start(lost)
+    stage.run_for(ROUND_S)
+    left = [pnode.name for pnode in stage.pnodes if pnode.snapshots or pnode.guarded]
+    assert left == (["pnode-1", "pnode-2"] if end == "suspend" else [])
+    assert not any("session_unreadable" in line for line in stage.lines)
+
+
+def test_files_of_running_and_of_foreign_sessions_stay() -> None:
+    stage, lost = with_a_lost_host(100_000, orchestrators=2)
+    foreign = SessionId("f" * 32)
+    lost.snapshots[foreign, Sha256("1" * 64)] = b"of another store"
+    before = set(lost.snapshots)
+    stage.start(lost)
+    stage.run_for(3.0)
+    answers = [message for _, _, message in stage.sent if isinstance(message, m.Unneeded)]
+    assert set(answers) == {m.Unneeded(ended=(), dormant=(foreign,), objects=())}
+    assert before <= set(lost.snapshots)
+    assert not any("session_unreadable" in line for line in stage.lines)

@@ -1,0 +1,62 @@
+"""An orchestrator tells a volunteer why the sessions do not use a PNode or its group."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dcnr.network.analysis import analyse
+from dcnr.network.templates import mlp
+from dcnr.orchestrator.placement.problem import Candidate, training_problem
+from dcnr.orchestrator.placement.search import solve
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import Recipe
+from tests.scenarios.stage import Stage
+
+RECIPE = Recipe(steps=10_000, batch_size=2, microbatches=1, gradient_bits=8)
+
+
+@pytest.mark.parametrize(
+    ("changes", "full", "reason"),
+    [
+        ({}, False, "the session is a pipeline that has enough machines"),
+        ({}, True, "the disk of its home folder is full"),
+        ({"features": ()}, False, "its version is too old for this session: upgrade DCNR"),
+        ({"numeric_class": "d" * 64}, False, "it has another numeric class"),
+    ],
+)
+def test_a_pnode_that_is_not_used_is_told_why(changes: dict, full: bool, reason: str) -> None:
+    stage = Stage(pnodes=1, recipe=RECIPE, compute_s=0.05)
+    stage.run_until("orchestrator tells: step_done step=1")
+    late = stage._process("pnode-2", "127.0.0.2:50051", 2, stage._pnode)
+    late.capabilities, late.full = replace(late.capabilities, **changes), full
+    stage.start(late)
+    stage.run_for(1.0)
+    (status,), (nodes,) = stage.ask(m.GetStatus(peer=late.peer), for_s=0.1), stage.ask(m.ListNodes(), for_s=0.1)
+    host, idle = (node.idle for node in nodes.nodes)
+    assert (host, reason in idle) == ("", True)
+    assert full or status.idle == idle, "of its disk, a PNode knows better itself"
+
+
+@pytest.mark.parametrize(("bits", "reason"), [(8, "the leader is untrusted"), (0, "it has no --gradient-bits")])
+def test_a_leader_is_told_why_its_members_are_idle(bits: int, reason: str) -> None:
+    stage = Stage(pnodes=1, recipe=replace(RECIPE, gradient_bits=bits), compute_s=0.05, certified=0)
+    stage.run_until("orchestrator tells: step_done step=1")
+    (status,) = stage.ask(m.GetStatus(peer=stage.pnodes[0].peer), for_s=0.1)
+    assert reason in status.group_idle
+
+
+@pytest.mark.parametrize("memory_bytes", [1, 1 << 30])
+def test_a_session_says_that_only_an_untrusted_group_has_room(memory_bytes: int) -> None:
+    leader = Candidate(
+        peer="p",
+        numeric_class="c",
+        contributing_class="c",
+        gflops=1.0,
+        memory_bytes=memory_bytes,
+        member_bytes=(1 << 30,),
+        trusted=False,
+    )
+    found = solve(training_problem(analyse(mlp(4, [4], 4).definition()), RECIPE, [leader], window_extra=1))
+    assert "only untrusted PNodes or groups have room" in (found if memory_bytes == 1 else found.reasons["p"])
