@@ -23,7 +23,7 @@ ACTIVE = Activity(
 
 
 def test_hosted_vnodes_are_reported_only_while_an_orchestrator_is_linked() -> None:
-    text = f"computing 2 components of 'gpt' (session {'s' * 12}) and 1 component of 'gpt' (for requests)"
+    text = f"computing 2 VNodes of 'gpt' (session {'s' * 12}) and 1 VNode of 'gpt' (for requests)"
     assert sentence(ACTIVE, None, "") == text
     assert sentence(replace(ACTIVE, departing=True), None, "").startswith(f"{text}, and hands them over before it ends")
     excluded = replace(ACTIVE, orchestrators=())
@@ -44,7 +44,7 @@ def test_the_owner_learns_who_has_certified_the_machine() -> None:
 
 def test_computing_for_an_audit_is_not_shown_as_a_session() -> None:
     auditing = replace(ACTIVE, hosted={SessionId("audit-1"): ("gpt", 1)})
-    assert sentence(auditing, None, "") == "computing 1 component of 'gpt' (to check another PNode)"
+    assert sentence(auditing, None, "") == "computing 1 VNode of 'gpt' (to check another PNode)"
 
 
 def test_a_quarantine_is_shown_with_its_length_its_reason_and_what_to_do() -> None:

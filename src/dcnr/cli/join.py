@@ -100,7 +100,8 @@ def join(
 ) -> None:
     """Offer this machine to a community until Ctrl-C. Shows what it does, and why it waits.
 
-    Options that limit what it offers, and its address, are kept for later starts.
+    It computes VNodes: nodes of a model's graph, such as linear layers. Options that limit what it offers, and its address, are kept
+    for later starts.
     """
     from dcnr.adapters.files import user_of
     from dcnr.membership.names import check_machine_name

@@ -101,7 +101,7 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
     ]
     if activity.hosted and activity.linked:
         parts = [
-            f"{count} component{'s' * (count > 1)} of {name!r} " + _purpose(session)
+            f"{count} VNode{'s' * (count > 1)} of {name!r} " + _purpose(session)
             for session, (name, count) in activity.hosted.items()
         ]
         rest = ", and hands them over, because you have paused it" if activity.paused else ""
@@ -139,7 +139,7 @@ def member_sentence(activity: Activity, status: Status | None) -> str:
     if activity.paused or activity.drained or activity.departing or activity.quarantine is not None:
         return "the leader takes no work at the moment"
     if activity.contributes:
-        return "the group computes without this machine, which can get a part of the model in the next session"
+        return "the group computes without this machine, which can get VNodes in the next session"
     if activity.home_problem:
         return f"the leader cannot work, because {activity.home_problem}"
     if status is not None and status.group_idle:

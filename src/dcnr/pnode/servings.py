@@ -142,7 +142,7 @@ class Servings:
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
             if message.parts and part is None:
-                reason = "no part of the model is for this PNode"
+                reason = "no pipeline stage of the model is for this PNode"
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the definition cannot be used: {error}"
         if not reason:

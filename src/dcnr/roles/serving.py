@@ -345,7 +345,7 @@ class _Answers:
             time.perf_counter() - min((begun for begun, _ in self._away.values()), default=math.inf)
             > LIMITS.part_silence_s
         ):
-            raise Unavailable("a PNode with another part of the model does not answer")
+            raise Unavailable("a PNode with another pipeline stage of the model does not answer")
         self._tell_load()
 
     def _tell_load(self, *, at_once: bool = False) -> None:

@@ -127,6 +127,6 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
 
 def test_a_lost_part_is_noticed_while_other_answers_go_on(monkeypatch):
     process = Process(monkeypatch, 1e6, parts=2)
-    with pytest.raises(Unavailable, match="another part of the model does not answer"):
+    with pytest.raises(Unavailable, match="another pipeline stage of the model does not answer"):
         process.run(ask(10, 1000), ask(10, 1000))
     assert process.now < LIMITS.part_silence_s + 1
