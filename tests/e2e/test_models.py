@@ -17,6 +17,7 @@ from typer.testing import CliRunner, Result
 import dcnr
 from dcnr.adapters.huggingface import read_pretrained
 from dcnr.cli.main import app
+from dcnr.client.watching.runs import WatchedRun
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
 from tests.hub_server import Hub
@@ -163,6 +164,39 @@ def test_an_unknown_model_is_downloaded_after_a_question(
     unknown = invoke("generate", "some/thing", "green")
     assert unknown.exit_code == 2
     assert "there is no file, model or release 'some/thing'" in unknown.stderr
+
+
+def test_an_imported_model_is_shown_by_the_name_that_was_typed(
+    tuned: str, invoke: Invoke, local: LocalNetwork, imported: dict[str, Any], book: Path
+) -> None:
+    generated = imported["network_name"]
+    assert (generated.partition("-")[0], imported["model_name"]) == ("gpt2", NAME)
+    recipe = ["--data", str(book), "--steps", "1", "--batch-size", "2", "--microbatches", "1", "--json"]
+    assert invoke("model", "promote", tuned, "--name", "first").stdout == f"first is the current release of {NAME}\n"
+    again = told(invoke("train", "first", *recipe))[0]["session"]
+    for command in (
+        ("--verbose", "session", "list"),
+        ("session", "show", tuned),
+        ("session", "show", again),
+        ("session", "compare", tuned, again),
+        ("generate", generated, "green", "--max-tokens", "1"),  # The generated name still resolves.
+        ("model", "show", "first"),
+        ("model", "rollback", NAME),
+        ("events",),
+    ):
+        output = invoke(*command).output
+        assert NAME in output, command
+        assert generated not in output, command
+        assert "release-" not in output, command
+    assert "started with the weights of release first" in invoke("session", "show", again).stdout
+    assert f"release first is taken back for model {NAME}" in invoke("events").stdout
+    models = invoke("model", "list").stdout.partition("\n\n")[0]
+    assert NAME in next(line for line in models.splitlines() if line.startswith(imported["network"][:12]))
+    assert told(invoke("session", "show", again, "--json"))[0]["network_name"] == generated
+    with dcnr.connect(local.address) as net:
+        row = WatchedRun(net.session(tuned).info(), 10).row()
+    assert (row["name"], row["model"], row["settings"]["began with"]) == (NAME, NAME, f"release {NAME}")
+    told(invoke("session", "delete", again, "--json"))
 
 
 def test_from_a_session_to_files(

@@ -23,7 +23,7 @@ from dcnr.session.recipe import FEATURES, RELEASES, Recipe
 from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, weights_key
 from dcnr.sim import community
 from dcnr.sim.process import Start
-from dcnr.sim.releases import a_release, stored, weights
+from dcnr.sim.releases import _added, a_release, stored, weights
 from dcnr.sim.run import dataset
 from dcnr.trust.charter import read_charter
 from tests.scenarios.stage import Stage
@@ -193,6 +193,23 @@ def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     assert roll_back(stage, release, force=True) == []
     (refusal,) = stage.ask(m.ListReleases(name=CURRENT))
     assert refusal.kind == "UnknownName"
+
+
+@pytest.mark.parametrize(("origin", "shown"), [({"hub": "somebody/base"}, "base"), ({}, "")])
+def test_pnodes_and_clients_learn_the_name_under_which_a_model_was_imported(origin: dict[str, str], shown: str) -> None:
+    stage = Stage(pnodes=1, recipe=RECIPE, init_from="base")
+    objects = weights(stage.checkers.oracle)
+    release = replace(a_release("base", the_network(), objects), origin=origin)
+    stage.world.store.objects.update(_added(release, the_network(), objects, 1))
+    stage.run_until("orchestrator tells: step_done step=1")
+    ((name, _),) = stage.pnodes[0].machine.activity().hosted.values()
+    assert name == (shown or release.network_name)
+    stage.run_to_end()
+    stage.kill(stage.orchestrator)
+    stage.start(stage.orchestrator)
+    stage.run_for(3.0)
+    (found,) = stage.ask(m.SessionQuery(session=""))
+    assert [(info.model_name, info.init_release) for info in found.sessions] == [(shown, "base")]
 
 
 def tuned_from_base(model: str = "") -> tuple[Stage, Release, Release]:

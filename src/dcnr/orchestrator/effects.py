@@ -45,6 +45,7 @@ from dcnr.protocol import messages as m
 from dcnr.session import tokens
 from dcnr.session.dataset import Manifest, manifest_key
 from dcnr.session.log import Author, Entry
+from dcnr.session.record import Record
 
 WallClock = Callable[[Instant], float]
 """Returns the Unix time. It gets the current monotonic time, from which only a simulated clock follows: a real one is set, and runs on
@@ -82,6 +83,8 @@ class Effects:
         self.step_events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
         """The ``step_done`` events, which would soon displace all others from ``events``."""
         self.on_event: Callable[[m.EventRecord], None] = lambda record: None
+        self.model_name: Callable[[Record], str] = lambda record: ""
+        """The name under which the model of a session was imported; '' = it was not imported."""
         self.on_phase: OnPhase = lambda session, old, new: None
         self._secret = secret
         self._wall_clock = wall_clock

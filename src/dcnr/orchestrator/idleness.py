@@ -24,7 +24,8 @@ def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool =
         if owner.fold.state not in ENDED and (
             reason := _of_group(owner, peer, node) if group else _of(owner, peer, node)
         ):
-            reasons.append(f"not used by {owner.record.name or owner.record.network_name!r}: {reason}")
+            name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name
+            reasons.append(f"not used by {name!r}: {reason}")
     return "; ".join(fewer(list(dict.fromkeys(reasons))))
 
 

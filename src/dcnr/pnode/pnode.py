@@ -245,7 +245,10 @@ class PNodeMachine:
     def activity(self) -> Activity:
         """What this PNode does, for the volunteer."""
         hosted = {
-            h.session: (h.network.definition.name, sum(p.peer == self.peer for p in h.tickets.placement))
+            h.session: (
+                h.tickets.model_name or h.network.definition.name,
+                sum(p.peer == self.peer for p in h.tickets.placement),
+            )
             for h in self._hosts.values()
             if h.accepted
         }
@@ -259,7 +262,9 @@ class PNodeMachine:
             departing=bool(self._leaving.reason),
             hosted=hosted,
             servings=self._servings.activity(),
-            contributes={s: found.network.definition.name for s, found in self._contributors.items()},
+            contributes={
+                s: found.ticket.model_name or found.network.definition.name for s, found in self._contributors.items()
+            },
             quarantine=self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None,
             restart=next(iter(self._restart), None),
             home_problem=self._home.problem,

@@ -41,12 +41,20 @@ TYPES: Mapping[str, type] = {
     **dict.fromkeys(("deleted", "undo", "contributed"), bool),
     **dict.fromkeys(("vnodes", "missing", "stage_s"), list),
     **dict.fromkeys(("reason", "result", "cause", "message", "evidence", "invite", "operator", "class", "vnode"), str),
+    **dict.fromkeys(("model_name", "release_name"), str),
     **dict.fromkeys(("model", "network", "release", "host", "address", "refused_host", "refused_at"), str),
 }
 """A field has the same type in all events."""
+_TYPED_NAMES = {"model": "model_name", "network": "model_name", "release": "release_name"}
+"""Fields whose values programs rely on, each with the field that has the name which people know. Sentences prefer the latter."""
 _FIELD = re.compile(r"\{(\w+)\}")
 _OPTIONAL = re.compile(r"\[([^\]]*)\]")
 _HASH = re.compile(r"[0-9a-f]{32,}")
+
+
+def with_model_name(data: dict[str, Any], model_name: str) -> dict[str, Any]:
+    """The fields of an event, and the name under which its model was imported, if it was."""
+    return data | {"model_name": model_name} if model_name else data
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +69,7 @@ class Notice:
 
     def text(self, data: Mapping[str, Any]) -> str:
         """With the beginnings of ids. Other versions may send other fields."""
+        data = {**data, **{name: data[typed] for name, typed in _TYPED_NAMES.items() if data.get(typed)}}
 
         def optional(part: re.Match[str]) -> str:
             return part[1] if all(data.get(name) for name in _FIELD.findall(part[1])) else ""
@@ -103,7 +112,7 @@ NOTICES: Mapping[str, Notice] = {
     "peer_floods": Notice(WARNING, "peer {peer} is ignored for a while: {reason}"),
     "unexpected_message": Notice(DETAIL, "peer {peer} has sent the unexpected message {message}"),
     # sessions
-    "session_created": Notice(INFO, "a session of {steps} steps is created for model {network}"),
+    "session_created": Notice(INFO, "a session of {steps} steps is created for model {network}", "model_name"),
     "session_deleted": Notice(INFO, "the session is deleted"),
     "session_forbidden": Notice(ERROR, "the session may not go on: {reason}"),
     "session_unreadable": Notice(ERROR, "the session cannot be read: {reason}"),
@@ -162,8 +171,8 @@ NOTICES: Mapping[str, Notice] = {
     "charter_fork": Notice(ERROR, "two versions of the charter compete: {reason}"),
     "ledger_entry_refused": Notice(WARNING, "entry {number} of the ledger is refused: {reason}"),
     # releases and answers
-    "release_promoted": Notice(INFO, "release {release} is promoted[ for model {model}]"),
-    "release_rolled_back": Notice(INFO, "release {release} is taken back[ for model {model}]"),
+    "release_promoted": Notice(INFO, "release {release} is promoted[ for model {model}]", "model_name"),
+    "release_rolled_back": Notice(INFO, "release {release} is taken back[ for model {model}]", "model_name release_name"),
     "release_unreadable": Notice(ERROR, "release {release} cannot be read: {reason}"),
     "replica_added": Notice(INFO, "PNode {peer} answers questions to {model}", "pnodes"),
     "replica_ended": Notice(INFO, "PNode {peer} stops answering questions to {model}[: {reason}]"),

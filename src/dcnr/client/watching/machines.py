@@ -52,7 +52,7 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
     work, why = [], []
 
     def name(session: str) -> str:
-        return f"'{runs[session].info.name or runs[session].info.network_name}'" if session in runs else session[:8]
+        return f"'{runs[session].info.name or runs[session].info.shown_model}'" if session in runs else session[:8]
 
     shared = {one.session: one for one in info.contributions}
     for session, count in Counter(entry.partition("/")[0] for entry in info.vnodes).items():

@@ -109,6 +109,7 @@ class Contributors:
                 updates=peer in self._exchange.updaters(),
                 token=owner.marks.token,
                 authority=fold.authority,
+                model_name=effects.model_name(owner.record),
             ),
         )
 

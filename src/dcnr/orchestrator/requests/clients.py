@@ -80,6 +80,7 @@ class Clients:
         self._models = models
         self._followers = followers
         self.releases = self._releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
+        effects.model_name = self._releases.model_of_session
         self._creation = Creation(effects, sessions, self._releases)
         self._initial: dict[tuple[NetworkId, str], Owner] = {}
         """Serving instances with weights that belong to no session: those of releases, by network and release, and the initial ones of
@@ -142,6 +143,8 @@ class Clients:
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),
             learning_rate=owner.recipe.newest_rate,
+            model_name=self._releases.model_of_session(owner.record),
+            init_release=self._releases.init_name(owner.record),
         )
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
@@ -163,8 +166,10 @@ class Clients:
                 return await self._creation.create(request, message)
             case m.SessionQuery(session=""):
                 await self._soon(sessions.all_fresh())
+                await self._learn_names()
                 return m.SessionList(sessions=tuple(self._info(owner) for owner in sessions.oldest_first()))
             case m.SessionQuery(session=name):
+                await self._learn_names()
                 owner = await sessions.fresh(await sessions.find_new(name, sessions.find))
                 return m.SessionList(sessions=() if owner.phase is Phase.DELETED else (self._info(owner),))
             case m.ControlSession(session=name):
@@ -206,6 +211,11 @@ class Clients:
             case _:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
         return None
+
+    async def _learn_names(self) -> None:
+        """Read the releases if a session began with one that is not known yet, as after a restart."""
+        if self._releases.lacks_bases():
+            await self._soon(self._releases.fresh())
 
     async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
         """What ``find`` finds, or a release."""

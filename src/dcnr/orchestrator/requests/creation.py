@@ -33,6 +33,7 @@ from dcnr.session.checkpoint import Manifest, checkpoint_named
 from dcnr.session.columns import reading
 from dcnr.session.fit import context_of, same_weights
 from dcnr.session.log import Fold, manifest_key, object_key, record_key
+from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
 from dcnr.session.recipe import PORTABLE, Recipe
 from dcnr.session.record import Record, Source, check_name
@@ -98,9 +99,8 @@ class Creation:
         if record.id not in sessions.owners:
             if found is None or found == record.to_bytes():
                 owner = sessions.add(record.id, record, network, Fold(), targets)
-                effects.emit(
-                    "session_created", record.id, {"network": record.network_name, "steps": record.recipe.steps}
-                )
+                created = {"network": record.network_name, "steps": record.recipe.steps}
+                effects.emit("session_created", record.id, with_model_name(created, effects.model_name(record)))
                 owner.acquire()
             else:
                 await sessions.read(record.id)  # Another orchestrator has already received the same request.

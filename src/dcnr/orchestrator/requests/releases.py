@@ -30,6 +30,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Base, object_key
+from dcnr.session.notices import with_model_name
 from dcnr.session.record import Record
 from dcnr.session.release import (
     CURRENT,
@@ -150,7 +151,43 @@ class StoredReleases:
             promoted=any(releases[-1] == id for releases in self._state.promoted.values()),
             current=self._state.current == id,
             used_by=self._users(id),
+            model_name=self._model_of(id),
         )
+
+    # --- names for people -----------------------------------------------------------------------------------
+
+    def _model_names(self) -> dict[str, str]:
+        """By the name of a release, the name under which its model was imported. Releases of other models are left out."""
+        imported: dict[str, Release] = {}
+        for release in self._all.values():  # A base is older than what was trained from it.
+            first = (
+                release if release.origin.keys() & {"hub", "folder"} else imported.get(str(release.origin.get("base")))
+            )
+            # A model file with a name of its own may have been trained with `--init-from`.
+            if first is not None and first.network_name == release.network_name:
+                imported[release.name] = first
+        return {name: first.name for name, first in imported.items()}
+
+    def _model_of(self, id: str) -> str:
+        """The name under which the model of a release was imported; '' = it was not imported."""
+        return self._model_names().get(self._described[id].name, "") if id in self._described else ""
+
+    def model_of_session(self, record: Record) -> str:
+        """The name under which the model of a session was imported; '' = it was not imported."""
+        base = self.base(record)
+        if base is None or base.network_name != record.network_name:
+            return ""
+        return self._model_names().get(base.name, "")
+
+    def init_name(self, record: Record) -> str:
+        """The name of the release with which a session began; '' = none."""
+        release = self._described.get(release_in(record.init))
+        return "" if release is None else release.name
+
+    def lacks_bases(self) -> bool:
+        """Whether a session began with a release that has not been read yet."""
+        ids = {release_in(owner.record.init) for owner in self._sessions.owners.values()}
+        return bool(ids - {"", *self._described, *self._unreadable, *self._state.deleted})
 
     # --- requests -------------------------------------------------------------------------------------------
 
@@ -301,7 +338,8 @@ class StoredReleases:
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
             await self._append("promote", release=release.id, model=model)
-        self._effects.emit("release_promoted", None, {"release": release.name, "model": model})
+        promoted = {"release": release.name, "model": model}
+        self._effects.emit("release_promoted", None, with_model_name(promoted, self._model_of(release.id)))
         return self._made(release)
 
     async def _copied(self, request: int, owner: Owner, step: int, name: str) -> Release:
@@ -419,7 +457,9 @@ class StoredReleases:
             if promoted[model] == [id] and not await self._promote_base(model, id, force=force):
                 continue
             if await self._append("rollback", model=model, release=id):
-                self._effects.emit("release_rolled_back", None, {"release": id, "model": model})
+                name = self._described[id].name if id in self._described else ""
+                withdrawn = {"release": id, "release_name": name, "model": model}
+                self._effects.emit("release_rolled_back", None, with_model_name(withdrawn, self._model_of(id)))
         base = self._trained_from(id)
         now = promoted.get(model) or ([base.id] if base is not None and self._entry(base.id).promoted else [])
         return m.ReleaseList(releases=tuple(self._entry(one) for one in now[-1:] if one in self._all))
@@ -435,6 +475,7 @@ class StoredReleases:
         except Refused as error:
             if force:
                 return True
+            model = self._model_of(id) or model
             raise Refused(
                 f"model {model!r} has no release to return to: none was promoted before this one, and {error}. Promote another one "
                 f"(`dcnr model promote RELEASE`), or leave the model without a current release (`dcnr model rollback {model} --force`)"
@@ -478,8 +519,9 @@ class StoredReleases:
                 raise Refused(f"release {name!r} is in use: it answers questions")
             for model, releases in self._state.promoted.items():
                 if releases[-1] == id:
+                    shown = self._model_of(id) or model
                     raise Refused(
-                        f"release {name!r} is the current one of model {model!r}: roll back (`dcnr model rollback {model}`) or "
+                        f"release {name!r} is the current one of model {shown!r}: roll back (`dcnr model rollback {shown}`) or "
                         "promote another one first"
                     )
             await self._append("delete", release=id)

@@ -77,7 +77,9 @@ class Weights:
 
     @property
     def name(self) -> str:
-        return self.release.name if self.released and self.release else self.owner.record.network_name
+        if self.released and self.release:
+            return self.release.name
+        return self.owner.effects.model_name(self.owner.record) or self.owner.record.network_name
 
 
 @dataclass(slots=True, kw_only=True)

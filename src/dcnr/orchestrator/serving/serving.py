@@ -409,6 +409,7 @@ class Serving:
             rows=held.rows,
             time_to_live_s=self.effects.limits.serving_ttl_s,
             top_k=held.evaluation.top_k if held.evaluation is not None else 0,
+            model_name=self.effects.model_name(owner.record),
         )
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:

@@ -66,4 +66,5 @@ def tickets(
         batched=not mirrored,
         contributed=fold.contributed,
         shelf_token=shelf_token if fold.contributed else "",
+        model_name=effects.model_name(record),
     )
