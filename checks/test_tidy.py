@@ -87,6 +87,14 @@ def test_every_event_of_an_orchestrator_is_in_the_table() -> None:
     )
 
 
+def test_child_processes_import_nothing_from_the_current_folder() -> None:
+    report(
+        f"{at(path)}: found a Python process without -P, expected one that cannot import a user's random.py"
+        for path in package_files()
+        if re.search(r'sys\.executable,\s*"-[mc]"', path.read_text())
+    )
+
+
 def test_nothing_is_left_for_later() -> None:
     report(
         f"{at(path, number)}: found {mark[0]}, expected finished work"

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from dcnr.adapters.telemetry import in_short
+from dcnr.adapters.telemetry import _line, in_short
 
 SCRIPT = """
 import logging, sys
@@ -54,3 +54,8 @@ def test_a_line_for_people_has_whole_sentences_and_no_empty_fields() -> None:
     advice = "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine"
     fields = {"reason": "r" * 99, "evidence": "", "first": 0, "next": advice}
     assert in_short(fields) == f"reason={'r' * 99}  first=0  next={advice}"
+
+
+def test_lines_on_the_terminal_have_no_control_characters_of_peers():
+    line = _line(None, "", {"event": "lost", "data": {"reason": "\x1b]0;title\x07"}})
+    assert line == "lost  reason=\\u001b]0;title\\u0007"

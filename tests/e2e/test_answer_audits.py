@@ -51,7 +51,7 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, mon
                 await net.drain(peer)
             await net.add_release(Half(MODEL, b""), name="words")
             async with net.answers("words") as answers:
-                async with aclosing(answers.stream(PROMPT, max_tokens=8)) as pieces:
+                async with aclosing(answers.stream(PROMPT, max_tokens=8, min_tokens=8, stop=range(40))) as pieces:
                     assert {(piece.peer, piece.certified) async for piece in pieces} == {(honest, False)}
                 (replica,) = answers._replicas.ready
                 question = m.Ask(
@@ -60,6 +60,8 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, mon
                     prompt=PROMPT,
                     max_tokens=8,
                     sampling=m.Sampling(seed=5),
+                    min_tokens=8,
+                    stop=tuple(range(40)),
                 )
                 async with aclosing(net.data.answer(replica.addresses, question)) as parts:
                     (receipt,) = [part async for part in parts][-1].receipt

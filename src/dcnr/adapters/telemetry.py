@@ -15,6 +15,8 @@ from typing import Any
 
 import structlog
 
+from dcnr.runtime.terminal import escape_controls
+
 _TEXT_MOST = 60
 _ENTRIES_MOST = 3
 _HEXADECIMAL = re.compile(r"[0-9a-f]+")
@@ -120,4 +122,4 @@ def _line(_logger: Any, _method: str, entry: MutableMapping[str, Any]) -> str:
     fields = ({"session": session} if session else {}) | dict(entry) | (data or {})
     words = [clock, *([level] if level not in ("info", "debug") else []), what, in_short(fields)]
     line = "  ".join(word for word in words if word)
-    return f"{line}\n{exception}" if exception else line
+    return escape_controls(f"{line}\n{exception}" if exception else line)

@@ -211,7 +211,7 @@ def _page(address: str, folder: Path) -> Iterator[Page]:
             options = {"home": folder, "memory": memory, "threads": threads, "http": found}
             sys.stdout.flush()
             arguments = (f"--{name}={value}" for name, value in options.items())
-            os.execve(sys.executable, [sys.executable, "-m", "dcnr.cli.main", "join", *arguments], variables)
+            os.execve(sys.executable, [sys.executable, "-P", "-m", "dcnr.cli.main", "join", *arguments], variables)
 
         yield Page(listener=listener, restart=restart)
 

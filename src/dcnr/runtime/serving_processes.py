@@ -273,16 +273,7 @@ class ServingProcesses:
         one = self._running.get(ask.serving)
         if one is None or self._sign is None:
             return None
-        receipt = AnswerReceipt(
-            peer=self._home.peer,
-            serving=ask.serving,
-            serving_class=one.told.serving_class,
-            vocabulary=one.model.vocabulary,
-            prompt=ask.prompt,
-            given=ask.given,
-            sampling=ask.sampling,
-            tokens=tuple(tokens),
-        )
+        receipt = AnswerReceipt.of(ask, self._home.peer, one.told.serving_class, one.model.vocabulary, tokens)
         return self._sign(ANSWER, receipt.to_bytes())
 
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
