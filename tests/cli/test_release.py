@@ -9,12 +9,16 @@ from typer.testing import CliRunner
 
 from dcnr.cli import release
 from dcnr.cli.main import app
+from dcnr.ids import NetworkId
+from dcnr.session.release import Release, ReleaseInfo
 
 
 def test_a_rollback_by_the_name_of_a_release_names_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
     net = MagicMock()
-    before = net.__enter__.return_value.roll_back.return_value.release
-    before.name, before.network_name = "first", "gpt"
+    before = Release(name="first", network=NetworkId("n"), network_name="gpt", weights={})
+    net.__enter__.return_value.roll_back.return_value = ReleaseInfo(
+        release=before, id=before.id, added_unix_s=0.0, promoted=True, current=True, used_by=()
+    )
     monkeypatch.setattr(release, "open_client", lambda network: net)
     result = CliRunner().invoke(app, ["model", "rollback", "second"])
     assert result.stdout == "first is the current release of gpt again\n"

@@ -295,7 +295,7 @@ def test_old_configurations_have_the_defaults_for_sampling(folder):
     change(folder, temperature=0.5)
     assert read_pretrained(folder).generation == {"temperature": 0.5, "tokenizer_config": {}}
     (folder / "generation_config.json").write_text('{"top_k": 5}')
-    assert read_pretrained(folder).generation == {"top_k": 5}
+    assert read_pretrained(folder).generation == {"top_k": 5, "tokenizer_config": {}}
 
 
 def test_dropout_changes_training_elsewhere(folder):
