@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import SessionId, Sha256
+from dcnr.machine import Received
 from dcnr.protocol import messages as m
+from dcnr.session.dataset import Shard, Split
 from dcnr.session.recipe import Recipe
 from dcnr.sim.process import Process
 from tests.scenarios.stage import Stage
@@ -56,3 +60,36 @@ def test_files_of_running_and_of_foreign_sessions_stay() -> None:
     assert set(answers) == {m.Unneeded(ended=(), dormant=(foreign,), objects=())}
     assert before <= set(lost.snapshots)
     assert not any("session_unreadable" in line for line in stage.lines)
+
+
+def test_cached_objects_are_needed_as_long_as_their_checkpoint_or_their_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shard, other = Sha256("1" * 64), Sha256("2" * 64)
+
+    async def remote(id: str) -> SimpleNamespace:
+        split = Split(count=1, shards=((Shard(sha256=shard, count=1),),))
+        return SimpleNamespace(origin="a web server", train=split, validation=split)
+
+    def unneeded() -> set[Sha256]:
+        stage.run_for(LIMITS.home_scan_s)
+        stage.sent.clear()
+        beat = m.Heartbeat(sequence=0, memory_free_bytes=1 << 30, progress=(), inventory=(inventory,))
+        stage.orchestrator.machine._effects.nodes[pnode.peer].inventory_at = 0.0  # It has sent its own ones, too.
+        stage.world.deliver(stage.orchestrator, Received(peer=pnode.peer, incarnation=pnode.incarnation, message=beat))
+        stage.run_for(1.0)
+        return {sha256 for _, _, sent in stage.sent if isinstance(sent, m.Unneeded) for sha256 in sent.objects}
+
+    stage = Stage(pnodes=1, recipe=Recipe(steps=1000, batch_size=1, microbatches=1), compute_s=0.05)
+    (pnode,) = stage.pnodes
+    stage.run_until("orchestrator tells: step_done step=1")
+    stage.ask(m.ControlSession(session=stage.session, action="suspend"), for_s=3.0)
+    monkeypatch.setattr(stage.orchestrator.machine._effects, "dataset", remote)
+    weights = {sha256 for _, sha256 in pnode.snapshots}
+    inventory = m.Inventory(sessions=(), objects=(*weights, shard, other))
+    assert weights
+    assert unneeded() == {other}
+    stage.ask(m.ControlSession(session=stage.session, action="stop"))
+    assert unneeded() == {other, shard}
+    stage.ask(m.ControlSession(session=stage.session, action="delete"))
+    assert unneeded() == {other, shard, *weights}
