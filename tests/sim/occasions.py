@@ -328,3 +328,13 @@ def only_replica_dies_silently(plan: Scenario) -> Scenario:
     """The power fails, so the orchestrator lists the PNode as ready for seconds while its client is refused."""
     lost = fault("answering", "token", 2, coin=True, duration_us=8 * SECOND_US)
     return calm(plan, lost, pnodes=1, questions=9, recipe=_recipe(plan, 1), limits=_limits(plan, redial_most_s=0.1))
+
+
+def updaters_are_lost_in_turn(plan: Scenario) -> Scenario:
+    """The second loss is that of the updater from which the new one has got its state."""
+    losses = (
+        fault("updater", "step", step, second=plan.recipe.seed + step, duration_us=30 * SECOND_US) for step in (1, 10)
+    )
+    plan = contributing(plan, *losses, pnodes=3)
+    limits = replace(plan.limits, rebalance_every_s=0.5)
+    return replace(plan, recipe=replace(plan.recipe, steps=12), limits=limits)

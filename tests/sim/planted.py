@@ -537,4 +537,20 @@ PLANTED = (
         "Answers",
         occasion=o.only_replica_dies_silently,
     ),
+    _bug(
+        "a second updater counts as loading for ever",
+        "dcnr.orchestrator.contributing.publishing",
+        "owner.hosting.unloaded.clear()",
+        "pass",
+        "LiveAndCalm",
+        occasion=o.updaters_are_lost_in_turn,
+    ),
+    _bug(
+        "a host that returns deletes the states with which audits begin",
+        TICKETS,
+        "elif tickets.session in self._former:",
+        "elif False:",
+        "CheckpointAtomic",
+        occasion=o.host_dies_before_its_audit,
+    ),
 )  # fmt: skip

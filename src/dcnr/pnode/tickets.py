@@ -23,6 +23,7 @@ from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import Links
 from dcnr.pnode.model_tasks import MEMBER_LOST, shared
 from dcnr.pnode.process import Process, Processes
+from dcnr.pnode.snapshots import Snapshots
 from dcnr.pnode.worker import Worker
 from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
@@ -73,6 +74,8 @@ class Hosts(dict[SessionId, Host]):
         self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
         self._guarded: dict[SessionId, Epoch] = {}
         """Sessions of which this PNode keeps states for others, and the owner that requested it."""
+        self._former: dict[SessionId, Snapshots] = {}
+        """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
         self.serving_bytes = 0
         """Memory of models for which this PNode answers questions."""
         self.contributors: Contributors | None = None
@@ -130,6 +133,8 @@ class Hosts(dict[SessionId, Host]):
             return
         if old is not None:
             host.inherit(old)
+        elif tickets.session in self._former:
+            host.snapshots.inherit(self._former[tickets.session])
         self._share(host)
         if missing := self._make_room(host):
             free = host.reserved_bytes - missing
@@ -137,6 +142,7 @@ class Hosts(dict[SessionId, Host]):
             return
         self[tickets.session] = host
         self.expiry.pop(tickets.session, None)
+        self._former.pop(tickets.session, None)
         for neighbour in tickets.neighbours:
             if neighbour.peer != self._peer:
                 self._links.know(neighbour)
@@ -364,6 +370,7 @@ class Hosts(dict[SessionId, Host]):
             if session in self:
                 self.drop(self[session])
             else:
+                self._former.pop(session, None)
                 self._out.append(Settle(session=session))
 
     def drop(self, host: Host) -> None:
@@ -372,6 +379,7 @@ class Hosts(dict[SessionId, Host]):
         self.expiry.pop(host.session, None)
         if host.receipts.wanted and not host.temporary:  # Its last steps may still be audited.
             self.expiry[host.session] = Instant(self.now + self._limits.retained_s)
+            self._former[host.session] = host.snapshots
         self.retired.append(host)
         host.exhibits.end()
         if host.tickets.compared:

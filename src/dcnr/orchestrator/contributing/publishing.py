@@ -77,6 +77,7 @@ class Publishing:
 
     def _updated(self, message: m.Published) -> None:
         owner, steps = self._owner, self._owner.steps
+        owner.hosting.unloaded.clear()  # All updaters have these weights, so neither needs the other one's states any more.
         if steps is None or message.step <= steps.done_step:
             return  # The weights of the base.
         own = self._gather is not None and self._gather.step == message.step
