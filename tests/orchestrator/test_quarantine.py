@@ -89,6 +89,35 @@ def test_a_quarantine_outlives_a_restart_and_ends_by_itself() -> None:
     assert any("quarantine_ended" in line for line in stage.lines)
 
 
+@pytest.mark.parametrize("connected", [True, False])
+def test_a_quarantine_ends_by_the_wall_clock(*, connected: bool) -> None:
+    """The volunteer reads the same as the orchestrator decides, also if the PNode is away when the quarantine ends."""
+    stage = Community(client_at_s=200.0)
+    stage.limits = replace(stage.limits, quarantine_first_s=40.0)
+    stage.run_for(5.0)
+    pnode = stage.pnodes[0]
+
+    def quarantined() -> tuple[bool, bool]:
+        (listed,) = asked(stage, m.ListNodes())
+        (node,) = (node for node in listed.nodes if node.descriptor.peer == pnode.peer)
+        return bool(node.quarantine), pnode.machine.activity().quarantine is not None
+
+    accuse(stage, pnode)
+    stage.run_for(10.0)
+    stage.clock_s -= 3600.0
+    stage.run_for(60.0)
+    assert quarantined() == (True, True)
+    for orchestrator in () if connected else stage.orchestrators:
+        stage.world.network.cut(pnode, orchestrator)
+    stage.clock_s += 3600.0
+    stage.run_for(20.0)
+    for orchestrator in () if connected else stage.orchestrators:
+        stage.world.network.heal(pnode, orchestrator)
+    stage.run_for(10.0)
+    assert quarantined() == (False, False)
+    assert stage.lines.count("pnode-1 tells: quarantined") == 1
+
+
 def both(problem: Problem) -> Placement | str:
     """The network is too large for one PNode."""
     return halves(problem) if len(problem.candidates) > 1 else "the model needs two PNodes"

@@ -207,6 +207,8 @@ class PNodes:
         node = self._effects.nodes.get(peer)
         if node is None:
             return
+        if node.usable and node.quarantine and not reason:
+            self._effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=0.0))
         node.quarantine = reason
         if node.usable:
             self._tell_quarantine(peer, node)
@@ -282,6 +284,9 @@ class PNodes:
     def _heartbeat(self, peer: PeerId, node: Node, message: m.Heartbeat) -> None:
         if node.rival is not None:
             self._tell_of_rival(peer, node, node.rival)
+        self._tell_quarantine(
+            peer, node
+        )  # The PNode counts down, but the end follows the wall clock, which may be set.
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
         node.home_problem = message.home_problem[: self._effects.limits.address_characters]

@@ -109,7 +109,7 @@ class Compared(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quarantined(Message):
-    """Tells a PNode that it gets no work for so long, and why. Repeated on every new link while it lasts."""
+    """Tells a PNode that it gets no work for so long, and why. Repeated on every new link and heartbeat, and with 0 s at its end."""
 
     reason: str
     seconds: float
