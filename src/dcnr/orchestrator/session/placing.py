@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dcnr.ids import LogIndex, PeerId, VNodeId
+from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
 from dcnr.orchestrator.session.phase import ONGOING, Phase
@@ -33,6 +34,8 @@ class Placing:
         """PNodes that refused tickets: their free memory, and any other reason."""
         self._updating: set[PeerId] = set()
         """PNodes that refused to update this model, because they do that for the session of another orchestrator."""
+        self._backoff_s = 0.0
+        """The shortest pause after a refusal, if earlier retries have not let the session run."""
 
     def begin_again(self) -> None:
         """The session had ended, and an entry that resumes it is in the log."""
@@ -296,16 +299,29 @@ class Placing:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-
-        def forget() -> None:
-            # Memory may be freed and disks cleared, so try PNodes again that refused once.
-            self._refused.pop(peer, None)
-            self._updating.discard(peer)
-            owner.place_if_waiting()
-
-        # Use jitter, so that sessions of two orchestrators that blocked each other do not collide again.
-        effects.after(effects.limits.recover_wait_s * (0.5 + effects.share(owner.id)), forget)
+        effects.flows.start(self._retry(peer, room, for_memory=bool(answer.missing_bytes) or owner.fold.contributed))
         self.place()
+
+    async def _retry(self, peer: PeerId, room_bytes: int, *, for_memory: bool) -> None:
+        """Use a PNode again that refused a ticket when it had ``room_bytes`` free. ``for_memory``: do so as soon as its heartbeats show
+        more free memory. Otherwise it takes about ``recover_wait_s``, because nothing tells when a disk is cleared."""
+        effects, limits = self._owner.effects, self._owner.effects.limits
+        # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
+        jitter, node = 0.5 + effects.share(self._owner.id), effects.nodes[peer]
+        until = Instant(effects.awake + limits.recover_wait_s * jitter)
+        backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
+        pause_s, least_bytes, refused_at = backoff_s * jitter, room_bytes, effects.now
+        while not effects.reached(until) and self._owner.active:
+            least_bytes = min(least_bytes, node.memory_free_bytes)
+            await effects.pause(pause_s)
+            if for_memory and node.pulse.heard_at > refused_at and node.memory_free_bytes > least_bytes:
+                # Each attempt costs a log entry, so back off in case the memory only seems to be free.
+                self._backoff_s = min(2 * backoff_s, limits.recover_wait_s)
+                break
+            pause_s = limits.heartbeat_interval_s
+        self._refused.pop(peer, None)
+        self._updating.discard(peer)
+        self._owner.place_if_waiting()
 
     def start_if_ready(self) -> None:
         """Begin to compute when all hosts have accepted their tickets, and all former ones have released the session."""
@@ -313,7 +329,7 @@ class Placing:
         if not owner.hosting.ready or not self.ticketed or owner.phase not in (Phase.RECOVERING, Phase.STARTING):
             return
         owner.become(Phase.RUNNING)
-        owner.reason = ""
+        owner.reason, self._backoff_s = "", 0.0
         owner.recovery.reached("ticketed")
         owner.moves.began(owner.fold.base.step)
         owner.finish_if_done()  # The base may already be the last step.
