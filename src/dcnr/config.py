@@ -171,6 +171,9 @@ class Limits:
     """``Stored`` is repeated until it is answered, because the owner may have changed."""
     store_retry_s: float = 0.5
     """Pause before a store call with an unknown outcome is repeated with the same bytes."""
+    store_patience_s: float = 5.0
+    """A store that completes no read, or no write, for this long is reported as stalled: an orchestrator tries each at least every 2 s,
+    and single failures are normal. A step whose checkpoint is due waits at least this long for the previous checkpoint."""
     create_patience_s: float = 15.0
     """If the store does not accept a client's network or session, the client gets the reason after this time, which is before
     its call times out (``request_timeout_s``)."""

@@ -593,6 +593,13 @@ class StoreSpace(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HintWritten(Event):
+    """The outcome of a :class:`StoreHint`, which shows whether the store accepts writes. ``reason``: why it failed; '' = it did not."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CommitCopied(Event):
     """The commit of a step is being copied to the mirror, and should not be dropped meanwhile; 0 = none is."""
 
@@ -699,6 +706,8 @@ class StoreHint(Effect):
 
     key: str
     data: bytes
+    reported: bool = False
+    """Whether the write ends in :class:`HintWritten`. Hints that wait for the same key are written, and reported, as one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

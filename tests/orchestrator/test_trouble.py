@@ -5,7 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from dcnr.cli.plan import placement_problem
+from dcnr.client.description import describe
 from dcnr.config import Limits
 from dcnr.flow import Flows
 from dcnr.ids import Incarnation, PeerId, SessionId
@@ -19,7 +22,8 @@ from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.kinds import MISLABELLED
-from dcnr.protocol.messages import Heartbeat, SessionList, SessionQuery, TicketAnswer
+from dcnr.protocol.messages import FollowSession, Heartbeat, SessionList, SessionQuery, TicketAnswer
+from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry
 from dcnr.session.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
@@ -307,6 +311,72 @@ def test_two_refusals_of_a_placement_say_how_much_memory_is_free() -> None:
         stage.run_till(lambda: owner.phase == "waiting", "the session waits")
     free = {candidate.peer: candidate.memory_bytes for candidate in owner.placing.problem().candidates}
     assert free == {peer: size - 10 for peer, size in needs.items()}
+
+
+def refusing(held_bytes: int) -> tuple[Stage, Any]:
+    """A session whose only PNode has given away memory of which the orchestrator does not know, and that PNode's hosts."""
+    stage = Stage(pnodes=1, recipe=RECIPE, client_at_s=2.0)
+    stage.world.planner = solve
+    stage.world.watch.causes += 20  # Each refusal costs a placement.
+    stage.run_for(1.0)
+    machine: Any = stage.pnodes[0].machine
+    machine._hosts.serving_bytes = held_bytes
+    return stage, machine._hosts
+
+
+@pytest.mark.parametrize("held_s", [0.0, 3.0, 200.0])
+def test_a_refused_session_goes_on_as_soon_as_the_memory_is_free(held_s: float) -> None:
+    stage, hosts = refusing(1 << 30)
+    stage.run_until("orchestrator tells: waiting")
+    stage.run_for(held_s)
+    assert stage.lines.count("orchestrator tells: ticket_refused") <= 1 + held_s / 15
+    hosts.serving_bytes = 0
+    stage.run_for(3 * stage.limits.heartbeat_interval_s)
+    assert "orchestrator tells: step_done step=1" in stage.lines
+
+
+def test_a_pnode_that_refuses_although_it_reports_free_memory_is_asked_ever_more_rarely() -> None:
+    stage, hosts = refusing(0)
+    hosts._make_room = lambda host: 10
+    stage.run_for(120.0)
+    assert 6 <= stage.lines.count("orchestrator tells: ticket_refused") <= 20
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ("away", "the store does not answer (the store did not answer)"),
+        ("read_only", "the store accepts no writes (it is read-only)"),
+        ("hangs", "the store does not answer"),
+    ],
+)
+def test_followers_learn_that_the_store_stalls_and_when_it_works_again(fault: str, reason: str) -> None:
+    stage = Stage(pnodes=1, recipe=replace(RECIPE, steps=150, checkpoint_every=10), compute_s=0.02)
+
+    def stall(on: bool) -> None:
+        if fault == "hangs":
+            stage.slow_store(7.0 if on else 0.002)
+        else:
+            setattr(stage.world.store, fault, on)
+
+    def told() -> list[str]:
+        return [kind for kind in stage.client.events if kind.startswith("store_")]
+
+    stage.run_until("orchestrator tells: step_done step=2")
+    stall(on=True)
+    stage.run_for(4.0)
+    assert (told(), reason_shown(stage)) == ([], "")
+    stage.run_for(4.0 if fault == "hangs" else 20.0)
+    assert told() == ["store_stalled"]
+    late = stage.ask(FollowSession(session=stage.session, after_step=150), for_s=0.1)
+    lines = [describe(parse(record.kind, record.data)) or "" for record in late]
+    assert [line for line in lines if line.startswith(reason)]
+    assert reason_shown(stage) == reason
+    stall(on=False)
+    stage.run_till(lambda: len(told()) == 2, "the end of the stall")
+    assert reason_shown(stage) == ""
+    stage.run_to_end()
+    assert (stage.client.ended, told()) == ("finished", ["store_stalled", "store_recovered"])
 
 
 def reason_shown(stage: Stage) -> str:

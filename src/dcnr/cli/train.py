@@ -163,7 +163,10 @@ def train(
         ),
     ] = None,
     checkpoint_every: Annotated[
-        int, typer.Option(min=0, help="Largest number of steps between checkpoints; 0 = only the last step.")
+        int,
+        typer.Option(
+            min=0, help="Largest number of steps between checkpoints, if the store keeps up; 0 = only the last step."
+        ),
     ] = 20,
     init_from: Annotated[
         str,

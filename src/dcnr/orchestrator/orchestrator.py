@@ -15,6 +15,7 @@ from dcnr.machine import (
     Effect,
     Event,
     Exit,
+    HintWritten,
     Instant,
     Knocked,
     LinkDown,
@@ -61,6 +62,7 @@ from dcnr.orchestrator.serving.answer_audits import AnswerAudits
 from dcnr.orchestrator.serving.models import ServedModels
 from dcnr.orchestrator.serving.serving import Serving
 from dcnr.orchestrator.session.phase import OnPhase
+from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Author
@@ -156,7 +158,7 @@ class OrchestratorMachine:
             auditors=self._auditors,
             succession=self._succession,
         )
-        self._followers = Followers(self._effects, self._sessions)
+        self._followers = Followers(self._effects, self._sessions, self._beats.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(
             effects=self._effects,
@@ -217,12 +219,17 @@ class OrchestratorMachine:
                 self._pnodes.link_down(peer)
             case Knocked():
                 self._pnodes.knocked(event)
-            case Planned(id=id) | StoreCreated(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
+            case StoreCreated(id=id):
+                self._beats.store_health.answered(WRITES, "")  # A session may end before the next hint is written.
+                effects.answer(id, event)
+            case Planned(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
                 effects.answer(id, event)
             case StoreChecked(id=id) | StoreListed(id=id) | StoredWeights(id=id):
                 effects.answer(id, event)
             case Computed(task=id) | ComputeFailed(task=id):
                 effects.answer(id, event)
+            case HintWritten(reason=reason):
+                self._beats.store_health.answered(WRITES, reason)
             case StoreSpace(session=session, reason=reason):
                 if session in self._sessions.owners:
                     self._sessions.owners[session].checkpoints.space(reason)

@@ -303,8 +303,8 @@ class Driver:
                 self._start(self._stored.ask(effect), effect)
             case e.StoreDelete(keys=keys):
                 self._start(self._stored.delete(keys), effect)
-            case e.StoreHint(key=key, data=data):
-                self._start(self._stored.hint(key, data), effect)
+            case e.StoreHint(key=key, data=data, reported=reported):
+                self._start(self._stored.hint(key, data, reported=reported), effect)
             case e.Plan(id=id, problem=problem):
                 self._start(self._plan(id, problem), effect)
             case e.Respond(id=id, message=message, last=last):

@@ -13,6 +13,7 @@ from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError
 from dcnr.ids import Sha256
 from dcnr.machine import (
     Event,
+    HintWritten,
     StoreCheck,
     StoreChecked,
     StoreCopy,
@@ -133,7 +134,7 @@ class StoreEffects:
             except StoreError as error:
                 logger.warning("%s could not be deleted: %s", key, error)
 
-    async def hint(self, key: str, data: bytes) -> None:
+    async def hint(self, key: str, data: bytes, *, reported: bool = False) -> None:
         """One write per key at a time, and of the waiting ones only the newest."""
         under_way = key in self._hints
         self._hints[key] = data
@@ -141,11 +142,14 @@ class StoreEffects:
             return
         written: bytes | None = None
         while (data := self._hints[key]) is not written:
-            written = data
+            written, reason = data, ""
             try:
                 await self._store.put_hint(key, data)
             except StoreError as error:
                 logger.info("hint %s could not be written: %s", key, error)
+                reason = str(error)
+            if reported:
+                self._post(HintWritten(reason=reason))
         del self._hints[key]
 
 

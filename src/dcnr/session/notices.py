@@ -37,7 +37,7 @@ TYPES: Mapping[str, type] = {
     **dict.fromkeys(("peers", "auditors", "from"), Peers),
     **dict.fromkeys(("step", "steps", "first", "last", "base_step", "edge", "version", "number", "objects"), int),
     **dict.fromkeys(("current", "ours", "instance", "hosts", "pnodes", "local", "memory_bytes", "missing_bytes"), int),
-    **dict.fromkeys(("gflops", "gain_s", "cost_s"), float),
+    **dict.fromkeys(("gflops", "gain_s", "cost_s", "took_s"), float),
     **dict.fromkeys(("deleted", "undo", "contributed"), bool),
     **dict.fromkeys(("vnodes", "missing", "stage_s"), list),
     **dict.fromkeys(("reason", "result", "cause", "message", "evidence", "invite", "operator", "class", "vnode"), str),
@@ -124,7 +124,11 @@ NOTICES: Mapping[str, Notice] = {
     "task_failed": Notice(WARNING, "step {step} has failed[ in VNode {vnode}]: {reason}", "cause"),
     "mark_failed": Notice(WARNING, "the states of step {step} are not copied to other PNodes: {reason}"),
     "evaluation_skipped": Notice(WARNING, "a checkpoint[ of step {step}] is not evaluated: {reason}"),
+    "checkpoint_skipped": Notice(WARNING, "the checkpoint of step {step} is skipped, and others may be: storing one takes {took_s} s or more, which is longer than the steps between two", followed=True),
     "checkpoint_unreadable": Notice(WARNING, "PNode {peer} cannot read the checkpoint of step {step}: {reason}"),
+    # the store
+    "store_stalled": Notice(ERROR, "{reason}: checkpoints wait for it, and so do steps that need data or a new placement", followed=True),
+    "store_recovered": Notice(INFO, "the store works again, after {took_s} s", followed=True),
     # moves
     "moving": Notice(INFO, "VNodes move[ away from PNode {from}] after the current step"),
     "no_place_to_move": Notice(WARNING, "VNodes[ of PNode {from}] cannot move: {reason}"),

@@ -6,6 +6,7 @@ from __future__ import annotations
 import math
 from abc import abstractmethod
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from dcnr import machine as e
@@ -176,6 +177,8 @@ class Driver(Timeline):
                 self._store_effects.perform(process, effect)
             case e.StoreDelete(keys=keys):
                 self.store.delete(process, keys)
+            case e.StoreHint(key=key, data=data, reported=True):
+                self.store.hint(process, key, data, partial(self._hint_written, process, process.life))
             case e.StoreHint(key=key, data=data):
                 self.store.hint(process, key, data)
             case e.Plan(id=id, problem=problem):
@@ -200,6 +203,9 @@ class Driver(Timeline):
                         process.guarded.pop((session, sha256), None)
 
         self.at_us(self.now_us + self.random.randint(200, 5_000), land)
+
+    def _hint_written(self, process: Process, life: int, reason: str) -> None:
+        self.on(process, lambda: self.deliver(process, e.HintWritten(reason=reason)), life)
 
     def _discard(
         self,

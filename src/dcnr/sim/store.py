@@ -211,15 +211,19 @@ class Store:
 
         self._world.after(self._delay(), land)
 
-    def hint(self, owner: Process, key: str, data: bytes) -> None:
+    def hint(self, owner: Process, key: str, data: bytes, then: Callable[[str], None] = lambda reason: None) -> None:
+        """``then`` gets the reason of a failure, or ''."""
         if self.read_only:
+            self._world.after(0, lambda: then("it is read-only"))
             return
         life = owner.life
         ghost_us = self._ghost_us()
 
         def land() -> None:
-            if owner.life == life and not self.fails(owner):
+            written = owner.life == life and not self.fails(owner)
+            if written:
                 self._write(key, data)
+            then("" if written else "the store did not answer")
 
         if ghost_us and owner.name not in self.cut_from:
             self._ghost(ghost_us, lambda: self._write(key, data))

@@ -18,6 +18,7 @@ from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, St
 from dcnr.membership.discovery import Candidate
 from dcnr.network.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
 
 PREFIX = "orchestrators/"
 ROUNDS = 6
@@ -62,6 +63,7 @@ class Beats:
         self.owned: Callable[[], list[SessionId]] = list
         self.alone = False
         """The store has no hint of another orchestrator."""
+        self.store_health = StoreHealth(effects)
 
     @property
     def _pause_s(self) -> float:
@@ -126,10 +128,13 @@ class Beats:
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
         }
-        self._effects.out.append(StoreHint(key=beat_key(self._me), data=json_bytes(value)))
+        self.store_health.tried(WRITES)
+        self._effects.out.append(StoreHint(key=beat_key(self._me), data=json_bytes(value), reported=True))
 
     async def _read(self) -> None:
+        self.store_health.tried(READS)
         listed = await self._effects.asked(lambda id: StoreList(id=id, prefix=PREFIX))
+        self.store_health.answered(READS, listed.reason if isinstance(listed, StoreFailed) else "")
         if isinstance(listed, StoreFailed):
             return
         peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}

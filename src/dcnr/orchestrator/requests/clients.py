@@ -123,7 +123,7 @@ class Clients:
             network_name=owner.record.network_name,
             dataset=owner.record.dataset,
             state=owner.state,
-            reason=owner.reason or owner.checkpoints.full,
+            reason=owner.reason or owner.checkpoints.full or (self._beats.store_health.stalled if owner.active else ""),
             # For a followed session the log only says which commits exist.
             step=max(owner.done_step(), fold.newest().step),
             steps=owner.recipe.steps,

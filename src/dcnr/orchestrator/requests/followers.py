@@ -14,6 +14,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.store_health import RECOVERED, STALLED, StoreHealth
 from dcnr.protocol import messages as m
 from dcnr.session import events
 
@@ -29,7 +30,8 @@ class Follower:
 class Followers:
     """See the module's docstring."""
 
-    def __init__(self, effects: Effects, sessions: Sessions) -> None:
+    def __init__(self, effects: Effects, sessions: Sessions, store_health: StoreHealth) -> None:
+        self._store_health = store_health
         self._effects = effects
         self._sessions = sessions
         self._followers: dict[int, Follower] = {}
@@ -67,6 +69,8 @@ class Followers:
             if owner.checkpoints.full:
                 full = events.StoreIsFull(reason=owner.checkpoints.full)
                 self._effects.respond(request, self._record_of(owner, full.kind, full.data()), last=False)
+            if stalled := self._store_health.stalled:
+                self._effects.respond(request, self._record_of(owner, STALLED, {"reason": stalled}), last=False)
             return
         step = owner.fold.newest().step
         data: dict[str, Any] = {"step": step}
@@ -94,7 +98,7 @@ class Followers:
         """Send an event to the followers of its session. The last event ends their streams."""
         last = record.kind in ("finished", "failed", "stopped", "suspended", "stepped_down")
         for request, follower in list(self._followers.items()):
-            if follower.session is None:
+            if follower.session is None or record.kind in (STALLED, RECOVERED):
                 self._effects.respond(request, record, last=False)
             elif follower.session == record.session:
                 self._catch_up(request, follower, self._sessions.owners[follower.session])

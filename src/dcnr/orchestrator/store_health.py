@@ -1,0 +1,58 @@
+"""Detects a stalled store from the small reads and writes with which an orchestrator renews its lease and watches those of others.
+
+Other calls say less: a checkpoint may take minutes on a healthy store.
+"""
+
+from __future__ import annotations
+
+from dcnr.machine import Instant
+from dcnr.orchestrator.effects import Effects
+
+READS, WRITES = "does not answer", "accepts no writes"
+"""The two kinds of probes, as what is said of a store that completes none."""
+STALLED, RECOVERED = "store_stalled", "store_recovered"
+"""Kinds of events that concern all sessions."""
+
+
+class StoreHealth:
+    """Emits one event when the store has completed no read, or no write, for ``store_patience_s``, and one when it does both again."""
+
+    def __init__(self, effects: Effects) -> None:
+        self.stalled = ""
+        """What is wrong with the store; '' = nothing."""
+        self._effects = effects
+        self._pending: dict[str, tuple[Instant, str]] = {}
+        """By kind of probe: when the first one after the last success began, and the newest error."""
+        self._since = effects.awake
+        """When the stall began."""
+
+    def tried(self, kind: str) -> None:
+        """A probe begins."""
+        self._pending.setdefault(kind, (self._effects.awake, ""))
+        if self.stalled or not (overdue := self._overdue()):
+            return
+        # If both fail, the first write may have begun a round earlier.
+        kind = READS if self._is_late(READS, 0.5) else overdue[0]
+        self._since, error = self._pending[kind]
+        self.stalled = f"the store {kind}" + (f" ({error})" if error else "")
+        self._effects.emit(STALLED, None, {"reason": self.stalled})
+
+    def answered(self, kind: str, error: str) -> None:
+        """A probe has ended; ``error`` '' = it succeeded."""
+        if error:
+            self._pending[kind] = self._pending.get(kind, (self._effects.awake, ""))[0], error
+            return
+        self._pending.pop(kind, None)
+        if self.stalled and not self._overdue():
+            self.stalled = ""
+            self._effects.emit(RECOVERED, None, {"took_s": round(self._effects.awake - self._since, 1)})
+
+    def _overdue(self) -> list[str]:
+        return [kind for kind in (READS, WRITES) if self._is_late(kind, 1.0)]
+
+    def _is_late(self, kind: str, share: float) -> bool:
+        """Whether no probe of a kind has succeeded for this share of the patience."""
+        effects = self._effects
+        return (
+            kind in self._pending and effects.awake - self._pending[kind][0] >= share * effects.limits.store_patience_s
+        )
