@@ -103,7 +103,7 @@ def test_foreign_text_cannot_control_the_terminal(capsys) -> None:
     warn(foreign)
     assert capsys.readouterr() == ("a\\u001b]0;title\\u0007\\u000d\\u009b2J\\u007f\tü\nb\n",) * 2
     say_generated(foreign)
-    assert capsys.readouterr().out == "a]0;title2J\tü\nb"
+    assert capsys.readouterr().out == "a]0;title\r2J\tü\nb"
     print_json({foreign: foreign})
     printed = capsys.readouterr().out
     assert (printed.rstrip("\n").isprintable(), json.loads(printed)) == (True, {foreign: foreign})

@@ -201,6 +201,18 @@ def test_documents_are_separated_by_the_eos_token_of_the_release(transformers, t
         )
 
 
+def test_the_tokenizer_file_of_the_folder_and_text_that_begins_with_a_space_fit_the_release(
+    transformers, network, tmp_path
+):
+    folder = write(transformers, CASES["llama2"], tmp_path / "model")
+    network.net.add_release(read_pretrained(folder, context=8), name="rebuilt")
+    (tmp_path / "text.txt").write_text(f" = {TEXT}" * 20)
+    for tokenizer in (None, str(folder / "tokenizer.json")):
+        run = network.net.train("rebuilt", str(tmp_path / "text.txt"), steps=1, tokenizer=tokenizer)
+        run.wait(progress=False)
+        assert "".join(network.net.generate(run.id, "The", temperature=0)) == " Yesü ships"
+
+
 def test_releases_with_equal_weights_are_served_as_themselves(transformers, network, tmp_path):
     old = read_pretrained(write(transformers, CASES["smollm2"], tmp_path / "model"))
     separator = load_tokenizer(old.tokenizer).separator
@@ -240,7 +252,7 @@ def test_a_release_of_an_earlier_version_works_and_says_when_to_import_it_again(
     for name, doubts in (("llama3-without-bos", "bos_token, eos_token, <|start_header_id|>"), ("smollm2", "")):
         folder = write(transformers, CASES[name], tmp_path / name)
         read = read_pretrained(folder)
-        generation = {"eos_token_id": read.generation["eos_token_id"]}
+        generation = {key: value for key, value in read.generation.items() if key != "tokenizer_config"}
         network.net.add_release(
             replace(read, generation=generation, tokenizer=(folder / "tokenizer.json").read_bytes()), name=f"old-{name}"
         )
@@ -249,7 +261,8 @@ def test_a_release_of_an_earlier_version_works_and_says_when_to_import_it_again(
             network.run("chat", f"old-{name}", "--temperature", 0, "--max-tokens", 3, said="Hi\n"),
         )
         assert talked.stdout == "Yesü\n"
-        for told in (shown.stderr, talked.stderr):
+        repeated = network.run("model", "import-hf", folder, "--name", f"old-{name}")
+        for told in (shown.stderr, talked.stderr, repeated.stderr):
             assert (doubts in told, "Import the model again" in told) == (True, bool(doubts))
 
 

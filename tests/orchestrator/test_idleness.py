@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.machine import Received
 from dcnr.network.analysis import analyse
 from dcnr.network.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
@@ -60,3 +61,17 @@ def test_a_session_says_that_only_an_untrusted_group_has_room(memory_bytes: int)
     )
     found = solve(training_problem(analyse(mlp(4, [4], 4).definition()), RECIPE, [leader], window_extra=1))
     assert "only untrusted PNodes or groups have room" in (found if memory_bytes == 1 else found.reasons["p"])
+
+
+def test_a_session_whose_only_pnode_hangs_says_so() -> None:
+    stage = Stage(pnodes=1, recipe=Recipe(steps=1000, batch_size=1, microbatches=1), compute_s=1000.0)
+    stage.run_for(1.0)
+    (pnode,) = stage.pnodes
+    stage.world.watch.causes += 1  # The hang is a fault that may cost a rollback.
+    progress = m.Progress(session=stage.session, epoch=1, tasks_done=1, task_age_s=99.0, task_usual_s=0.1)
+    beat = m.Heartbeat(sequence=0, memory_free_bytes=1 << 30, progress=(progress,))
+    stage.world.deliver(stage.orchestrator, Received(peer=pnode.peer, incarnation=pnode.incarnation, message=beat))
+    stage.run_for(0.1)
+    (info,) = stage.ask(m.SessionQuery(session=stage.session), for_s=0.01)[0].sessions
+    assert (info.state, "has not ended after 99.0 s" in info.reason) == ("waiting", True)
+    assert "no PNode is connected" not in info.reason

@@ -147,11 +147,12 @@ def test_the_next_start_deletes_what_a_killed_process_was_writing(tmp_path: Path
     with closing(HomeFolder(tmp_path)) as home:
         fill(home)
         shutil.rmtree(tmp_path / "retained")
-    (tmp_path / ".of-the-volunteer").touch()
+    for name in (".of-the-volunteer", ".bashrc.20240131", "tables/sales.csv.part", "photos/a-shared/b.jpg"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
     complete = files_in(tmp_path)
-    writes = [
-        replacing(tmp_path / folder / "file") for folder in (".", f"snapshots/{OWN}", f"guarded/{GUARDED}", "serving")
-    ]
+    objects = (f"{folder}/{SHARD}.safetensors" for folder in (f"snapshots/{OWN}", f"guarded/{GUARDED}", "serving"))
+    writes = [replacing(tmp_path / name) for name in ("fence.json", *objects)]
     for write in writes:
         write.__enter__().close()
     (tmp_path / "tables" / f"{SHARD}.part").touch()

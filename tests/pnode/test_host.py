@@ -520,6 +520,7 @@ def test_a_worker_whose_task_never_returns_ends_its_process_once_the_session_is_
     assert [e.code for e in lab.take(Exit)] == [1]
     assert len(lab.sent(m.Leave)) == 1
     assert lab.machine.hung.startswith("the compute thread hung"), "so the process starts again"
+    assert [restart.reason for restart in lab.sent(m.Heartbeat)[-1].restart] == [lab.machine.hung]
 
 
 def test_the_first_task_of_a_slow_machine_does_not_hang_while_it_uses_the_cpu(lab: Lab) -> None:

@@ -373,16 +373,16 @@ def clear(home: Path) -> None:
 
 def _remove_leftovers(home: Path) -> None:
     """Delete what only the previous process could use, and the files that it was writing when it was killed."""
-    for folder in (home / "retained", home / SOCKETS, *home.glob(f"*/*{SHARED}")):
+    sessions, sha256 = _session_folders(home), "[0-9a-f]" * 64
+    for folder in (home / "retained", home / SOCKETS, *(one for one in sessions if one.name.endswith(SHARED))):
         shutil.rmtree(folder, ignore_errors=True)
-    for pattern in (
-        TEMPORARY,
-        f"snapshots/*/{TEMPORARY}",
-        f"guarded/*/{TEMPORARY}",
-        f"serving/{TEMPORARY}",
-        "tables/*.part",
+    # Only names that DCNR gives: a user's backup such as .bashrc.20240131 looks like a temporary file.
+    for folder, pattern in (
+        *((home, TEMPORARY.format(name)) for name in (*_OWN_NAMES, "fence.json", "community.json")),
+        *((folder, TEMPORARY.format(f"{sha256}*")) for folder in (*sessions, home / "serving")),
+        (home / "tables", f"{sha256}.part"),
     ):
-        for file in home.glob(pattern):
+        for file in folder.glob(pattern):
             with suppress(OSError):
                 file.unlink()
 

@@ -155,7 +155,9 @@ def from_folder(net: Client, folder: Path, *, name: str = "", context: int | Non
     pretrained = read_pretrained(folder, context=context)
     _remark(pretrained)
     with progress_bar() as progress:
-        return net.add_release(pretrained, name=name, on_progress=progress)
+        added = net.add_release(pretrained, name=name, on_progress=progress)
+    warn_of_old_import(net, added.release)
+    return added
 
 
 def _remark(pretrained: Folder) -> None:

@@ -23,7 +23,7 @@ async def learned(client: Requests, name: str) -> Learned:
             raise
         release = found.release
         return Learned(
-            name=name,
+            name=release.name,
             kind="release",
             tokenizer=release.reads,
             generation=release.generation,

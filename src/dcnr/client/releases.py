@@ -21,6 +21,7 @@ from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import (
+    TOKENIZER_CONFIG,
     Release,
     ReleaseInfo,
     Weights,
@@ -82,6 +83,10 @@ class ReleaseRequests(Requests):
             done += len(data)
             if on_progress is not None:
                 on_progress("uploading", done, max(done, pretrained.size_bytes))
+        if known is not None and there is not None and TOKENIZER_CONFIG in pretrained.generation:
+            defaults = {key: value for key, value in pretrained.generation.items() if key != TOKENIZER_CONFIG}
+            if (there.chat_template, there.generation) == (pretrained.chat_template, defaults):
+                return known  # Version 0.2.0 has imported the same model.
         release = Release(
             name=name,
             network=network.id,

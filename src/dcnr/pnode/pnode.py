@@ -291,6 +291,8 @@ class PNodeMachine:
         if (session := self._worker.hanging(now)) is not None:
             reason = f"the compute thread hung: a task of session {session[:12]} never returned"
             self.hung = "" if self._leaving.reason else reason
+            if self.hung:
+                self._restarted(session, reason)
             self._leaving.end(reason, code=1)
         self._leaving.time_passed(now)
         if self._leaving.ended:

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 PIECE_BYTES = 1 << 20
 """Large enough for the speed of disks and hashes, and small for any memory."""
-TEMPORARY = ".?*." + "[0-9a-f]" * 8
-"""A glob pattern for the temporary files of :func:`replacing`."""
+TEMPORARY = ".{}." + "[0-9a-f]" * 8
+"""A glob pattern for the temporary files of :func:`replacing`, to be formatted with a pattern for the name."""
 _NOT_OFFERED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 """What a file system answers that cannot do what it is asked for."""
 _told: set[tuple[int, str]] = set()

@@ -13,6 +13,6 @@ def escape_controls(text: str) -> str:
     return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
-def strip_controls(text: str) -> str:
-    """Remove control characters, for generated text that people read."""
-    return _CONTROL.sub("", text)
+def strip_controls(text: str, keep: str = "") -> str:
+    """Remove the control characters that are not in ``keep``, for generated text that people read."""
+    return _CONTROL.sub(lambda found: found[0] * (found[0] in keep), text)

@@ -13,6 +13,7 @@ from dcnr.ids import VNodeId
 from dcnr.network.graph import Definition
 from dcnr.session.columns import Pairs, Wanted, applied
 from dcnr.session.dataset import Manifest
+from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG
 
 TRAINED = "bpe:"
 """How the kind of a tokenizer begins that was trained on the text of its dataset."""
@@ -134,7 +135,10 @@ def _check_tokens(learned: Learned, manifest: Manifest) -> None:
     """Token numbers of a table were made by the user, who then knows the tokenizer."""
     assert manifest.tokenizer is not None
     known = learned.tokenizer
-    if manifest.tokenizer.sha256 == known or not (known or manifest.tokenizer.kind.startswith(TRAINED)):
+    config = learned.generation.get(TOKENIZER_CONFIG)
+    same_ids = config.get(SAME_IDS) if isinstance(config, dict) else None
+    fitting = [known, *(same_ids if isinstance(same_ids, list) else ())]
+    if manifest.tokenizer.sha256 in fitting or not (known or manifest.tokenizer.kind.startswith(TRAINED)):
         return
     problem = f"dataset {manifest.name!r} has other token numbers than {learned} has learned"
     if not known:

@@ -35,6 +35,8 @@ VALIDATION = "validation"
 TOKENIZER_CONFIG = "tokenizer_config"
 """In :attr:`Release.generation`: the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields, but
 passes this key on."""
+SAME_IDS = "same_ids"
+"""In :data:`TOKENIZER_CONFIG`: the hashes of tokenizer files with the same token ids, whose datasets fit the release, too."""
 _SOURCE = "release-"
 TEMPLATE_CHARACTERS = 100_000
 """Longest chat template. Lists of releases contain all of them."""

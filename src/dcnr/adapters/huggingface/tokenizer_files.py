@@ -6,6 +6,7 @@ tokens, such as ``bos_token``, are kept beside it (:data:`dcnr.session.release.T
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -61,6 +62,8 @@ def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> Impor
         words = _words(document)
         size = max(words.values(), default=-1) + 1
         added = {token["content"]: token for token in document.get("added_tokens") or []}
+        own = [token for token in added.values() if token["id"] < vocab]
+        original = _compact(document | ({"added_tokens": own} if added else {}))
         following = max([size, *(token["id"] + 1 for token in added.values())])
         if name and classes.suits(name, document):
             document = classes.rebuilt(name, document, settings)
@@ -96,9 +99,12 @@ def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> Impor
     names: dict[str, Any] = {key: token["content"] for key, token in named.items() if token["content"] in kept}
     if further := [token["content"] for token in additional if token["content"] in kept]:
         names[_ADDITIONAL] = further
-    return ImportedTokenizer(
-        data=_compact(document), generation={release.TOKENIZER_CONFIG: names}, remarks=tuple(remarks)
-    )
+    data = _compact(document)
+    if data != original and len(kept) == len(own):
+        names[release.SAME_IDS] = [hashlib.sha256(original).hexdigest()]
+    if settings.get("split_special_tokens"):
+        remarks.append("split_special_tokens is ignored: in prompts, the names of special tokens mean these tokens")
+    return ImportedTokenizer(data=data, generation={release.TOKENIZER_CONFIG: names}, remarks=tuple(remarks))
 
 
 def _words(document: Mapping[str, Any]) -> dict[str, int]:
@@ -133,17 +139,22 @@ def _tokens_of(settings: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any], 
     }
     additional = extra if extra and isinstance(extra, list) else settings.get(_ADDITIONAL) or []
     return (
-        [_token(value, special=value.get("special", False)) for _, value in listed],
-        {key: _token(value, special=True) for key, value in named.items() if value},
-        [_token(value, special=True) for value in additional],
+        [_token(value, special=value.get("special", False)) for _, value in listed if _content(value)],
+        {key: _token(value, special=True) for key, value in named.items() if value and _content(value)},
+        [_token(value, special=True) for value in additional if _content(value)],
     )
 
 
+def _content(value: Any) -> str:
+    """The text of a token, which may be empty. Raises ``AttributeError``, ``KeyError`` or ``ValueError`` if it has none."""
+    content: str = value if isinstance(value, str) else value["content"]
+    content.encode()
+    return content
+
+
 def _token(value: Any, *, special: bool) -> dict[str, Any]:
-    given = {"normalized": not special, **({"content": value} if isinstance(value, str) else value), "special": special}
-    if not given["content"].encode():
-        raise ValueError("an empty token")
-    return {"content": given["content"], **{flag: bool(given.get(flag)) for flag in _FLAGS}}
+    given = {"normalized": not special, **({} if isinstance(value, str) else value), "special": special}
+    return {"content": _content(value), **{flag: bool(given.get(flag)) for flag in _FLAGS}}
 
 
 # --- export ------------------------------------------------------------------------------------------------
@@ -173,7 +184,8 @@ def exported(tokenizer: bytes, template: str, generation: Mapping[str, Any]) -> 
             words = {name if number == separator else word: number for word, number in words.items()}
             tokens = [*(document.get("added_tokens") or []), {"id": separator, **_token(name, special=True)}]
             tokenizer = _compact(document | {"added_tokens": tokens, "model": document["model"] | {"vocab": words}})
-    names = generation.get(release.TOKENIZER_CONFIG) or {}
+    names = dict(generation.get(release.TOKENIZER_CONFIG) or {})
+    names.pop(release.SAME_IDS, None)
     inferred = named_tokens({**generation, "eos_token_id": list(ends)}, added, template)
     settings = {
         "tokenizer_class": "PreTrainedTokenizerFast",

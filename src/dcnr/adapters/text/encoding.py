@@ -118,6 +118,8 @@ def _encode(batch: list[Part], tokenizer: Tokenizer, lossy: bool) -> Encoded:
         text_bytes += len(expected)
         # A tokenizer file can change text in many ways that its settings do not show, so decode and compare.
         if not tokenizer.exact and (given := tokenizer.raw(found, begins)) != expected:
+            if tokenizer.raw(found, begins=False) == expected:
+                continue  # SentencePiece puts no space before a document that begins with one.
             if not lossy:
                 raise Unsuitable(_inexact(given.decode("utf-8", "replace"), text, tokenizer.normalizer))
             changed += 1

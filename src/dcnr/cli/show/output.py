@@ -62,8 +62,8 @@ def warn(line: str) -> None:
 
 
 def say_generated(text: str) -> None:
-    """The next piece of a model's text on standard output, without control characters."""
-    sys.stdout.write(strip_controls(text))
+    """The next piece of a model's text on standard output, without control characters. A file or pipe also gets CR and form feeds."""
+    sys.stdout.write(strip_controls(text, keep="" if sys.stdout.isatty() else "\r\f"))
     sys.stdout.flush()
 
 

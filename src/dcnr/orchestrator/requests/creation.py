@@ -141,6 +141,7 @@ class Creation:
                 name=release.name,
                 kind="release",
                 tokenizer=release.reads,
+                generation=release.generation,
                 columns=release.columns,
                 definition=written.definition,
                 manifest=await self._effects.dataset(release.dataset),

@@ -22,6 +22,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.serving.models import ServedModels
 from dcnr.orchestrator.serving.replicas import Served, Weights
 from dcnr.protocol import messages as m
+from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.answers import AnswerReceipt, WrongAnswer, first_wrong
 from dcnr.trust.ledger import Work
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
@@ -170,7 +171,8 @@ class AnswerAudits:
 
         def suits(peer: PeerId, node: Node) -> bool:
             trusted = node.operator not in operators if node.operator else disputed
-            return trusted and node.available and peer not in asked and peer not in nodes.distrusted
+            able = not answer.min_tokens or MIN_TOKENS in node.capabilities.features
+            return trusted and able and node.available and peer not in asked and peer not in nodes.distrusted
 
         end, loading = Instant(effects.awake + effects.limits.auditor_patience_s), False
         while True:

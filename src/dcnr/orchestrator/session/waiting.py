@@ -37,7 +37,13 @@ def why_it_waits(
             unused.append(
                 f"{name} is not used for up to {limits.pair_memory_s / 60:g} min, because another one has contradicted it"
             )
-    parts = [planned, *fewer(unused)]
+    hanging = [
+        f"PNode {peer[:12]} is not used, because {node.hung}; it restarts itself if that does not end"
+        for peer, node in effects.nodes.items()
+        if node.hung and node.linked and not node.paused
+    ]
+    unused += hanging
+    parts = [*([] if hanging and not here else [planned]), *fewer(unused)]
     if unused:
         parts.append("start another PNode, or wait until this is over")
     holding = sorted({other for node in here.values() for other in node.reserved if other != session})
