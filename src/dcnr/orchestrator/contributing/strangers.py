@@ -123,10 +123,14 @@ class Strangers:
         return int(peer in (self._inherited or ()))  # A previous owner knew more.
 
     def keeps(self, step: int) -> bool:
-        """Whether the commit of a step is the newest one from before what somebody here has computed since its newest audit."""
-        later = [commit.step for commit in self._owner.fold.commits if commit.step > step]
-        here = (found for peer, found in self._unaudited.items() if self._owner.contributors.has(peer))
-        return any(0 < found.since <= min(later, default=found.since) for found in here if found.since > step)
+        """Whether the commit of a step is the newest one from before what somebody here has computed since its newest audit. If
+        that is the initial state, the first commit is kept: a session returns to its beginning only as long as it has that one."""
+        owner = self._owner
+        steps = [commit.step for commit in owner.fold.commits]
+        later = [each for each in steps if each > step]
+        after = 0 if step == min(steps, default=0) <= owner.recipe.checkpoint_every else step
+        here = (found for peer, found in self._unaudited.items() if owner.contributors.has(peer))
+        return any(after < found.since <= min(later, default=found.since) for found in here)
 
     # --- what follows ---------------------------------------------------------------------------------------
 
