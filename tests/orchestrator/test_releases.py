@@ -341,7 +341,7 @@ def test_a_release_that_is_added_again_keeps_its_weights() -> None:
 
 def test_a_checkpoint_is_promoted_while_its_former_release_is_removed() -> None:
     """Another orchestrator deletes the weights, of which some were already found."""
-    stage = Stage(pnodes=2, recipe=RECIPE, limits=SOON, orchestrators=2)
+    stage = Stage(pnodes=2, recipe=replace(RECIPE, checkpoint_every=0), limits=SOON, orchestrators=2)
     stage.run_to_end()
     first = Release.from_bytes(promote(stage, stage.session, 6, "wrong").releases[0].description)
     roll_back(stage, first, force=True)

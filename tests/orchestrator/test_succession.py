@@ -224,7 +224,7 @@ def test_one_of_three_orchestrators_takes_over() -> None:
 
 def test_the_store_is_away_while_the_owner_dies() -> None:
     """Hosts compute what is open; whoever could take over has to wait, and nothing is lost by it."""
-    stage = a_stage(30)
+    stage = a_stage(30, checkpoint_every=5)
     owner, other = stage.orchestrators
     stage.run_until("orchestrator tells: step_done step=2")
     stage.world.store.away = True

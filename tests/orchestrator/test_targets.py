@@ -52,7 +52,7 @@ def padded() -> PreparedDataset:
 def a_stage(
     data: PreparedDataset, graph: Graph = GPT, *, steps: int, batch_size: int, compute_s: float = 0.005
 ) -> Stage:
-    recipe = Recipe(steps=steps, batch_size=batch_size, microbatches=1, checkpoint_every=1)
+    recipe = Recipe(steps=steps, batch_size=batch_size, microbatches=1, checkpoint_every=0)
     return Stage(pnodes=1, recipe=recipe, graph=graph, data=data, compute_s=compute_s)
 
 

@@ -198,7 +198,7 @@ def owner_loses_the_store(plan: Scenario) -> Scenario:
         fault("cut_store", "step", 3, delay_us=plan.recipe.seed % 10 * 100_000, duration_us=9 * SECOND_US),
         pnodes=2,
         orchestrators=2,
-        recipe=_recipe(plan, 12, batch_size=1, microbatches=1, checkpoint_every=1),
+        recipe=_recipe(plan, 12, batch_size=1, microbatches=1, checkpoint_every=2),
         limits=_limits(plan, commit_least_s=0.1, mark_least_s=NEVER_S),
         compute_us=(20_000, 60_000),
         store_delay_us=(100_000, 250_000),

@@ -54,6 +54,17 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._pause_s = 0.0
         """Pause before the last state is requested again."""
         self._again_at = Instant(0.0)
+        self._busy_since = effects.now
+        """Since when the store has had the work that makes it :attr:`busy`."""
+        self._due = 0, effects.now
+        """The newest step whose checkpoint has fallen due, and when that step was ready to begin."""
+        self._interval_s = 0.0
+        """Time between the last two such steps."""
+        self._took_s = 0.0
+        """Duration of the last complete checkpoint, from the end of its step until it was verified."""
+        self._polling = False
+        self._skipped = False
+        """Whether followers were told that checkpoints are skipped, which they are once for each placement."""
 
     @property
     def committing(self) -> bool:
@@ -88,13 +99,39 @@ class Checkpoints(Snapshots[Checkpoint]):
     def _gate(self, step: int) -> bool:
         if step <= self._gated or not (self.due(step) or self.wanted or self._early(step)):
             return True
+        if self.due(step) and step != self._due[0]:
+            self._due, self._interval_s = (step, self._effects.now), self._effects.now - self._due[1]
         if self._current is not None or self.busy:
-            # With a slow store there are fewer checkpoints, but the last one must not be skipped, so it waits.
-            return step != self._training.recipe.steps
+            # The last checkpoint is never skipped, however slow the store is.
+            return step != self._training.recipe.steps and not (self.due(step) and self._waits_for_store(step))
         self._gated = step
         self._hold = step if self.wanted else 0
         self._begin(Checkpoint(step=step, waiting=set(self._training.hosts())))
         return False
+
+    def _waits_for_store(self, step: int) -> bool:
+        """Whether a step whose checkpoint is due waits for the previous checkpoint; otherwise its own is skipped.
+
+        Steps overlap in a pipeline and with a delay, so one may begin before the previous checkpoint has had any time. That one gets as
+        long as the steps between the two take, and at least ``store_patience_s``. Nothing waits for a store that is known to be slower.
+        """
+        effects, current = self._effects, self._current
+        took_s = max(self._took_s, effects.now - (self._busy_since if current is None else current.done_at))
+        if self.full:
+            return False
+        if took_s >= max(effects.limits.store_patience_s, self._interval_s):
+            if not self._skipped:
+                self._skipped = True
+                effects.emit("checkpoint_skipped", self._id, {"step": step, "took_s": round(took_s, 1)})
+            return False
+        if not self._polling:
+            self._polling = True
+            effects.after(effects.limits.store_retry_s, self._poll)
+        return True
+
+    def _poll(self) -> None:
+        self._polling = False
+        self._training.go_on()
 
     # --- placements and owners ------------------------------------------------------------------------------
 
@@ -102,7 +139,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         """Called when a placement starts from ``base_step``. Snapshots of an older placement are ignored."""
         self._current = None
         self._hold = 0
-        self._gated = base_step
+        self._gated, self._skipped = base_step, False
+        self._due = base_step, self._effects.now
         self._refusals, self._reported, self._pause_s, self._again_at = 0, set(), 0.0, self._effects.now
 
     def adopt(self, answers: Mapping[PeerId, m.Adopted], snapshot_at: int, opened_step: int) -> None:
@@ -246,17 +284,21 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._training.emit(
             events.CheckpointCommitted(step=base.step, manifest=base.manifest, index=index, size_bytes=size_bytes)
         )
-        self.busy = True
+        self.busy, self._busy_since = True, checkpoint.done_at
         self.on_commit(base.step)
         if self.due(base.step) or self.wanted:  # Which steps are evaluated must not depend on the speed of machines.
             self._training.evaluations.evaluate_if_due(base)
-        self._effects.flows.start(self._commits.verify(base), self._free)
+        self._effects.flows.start(self._commits.verify(base), self._verified)
         self._training.place_if_needed()
+
+    def _verified(self, _: None) -> None:
+        self._took_s = self._effects.now - self._busy_since
+        self._free()
 
     def drop_unused(self) -> None:
         """Drop old commits that were still in use when newer ones were verified."""
         if not self.busy and self._training.running:
-            self.busy = True
+            self.busy, self._busy_since = True, self._effects.now
             self._effects.flows.start(self._commits.drop_old(), self._free)
 
     def _free(self, _: None = None) -> None:
@@ -270,7 +312,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         Raises :class:`Unavailable`."""
         if self._current is not None or self.busy:
             raise Unavailable("a checkpoint is being written, read back or dropped: try again in a moment")
-        self.busy = True
+        self.busy, self._busy_since = True, self._effects.now
         found = await self._commits.collect(delete=delete)
         self._free()
         if isinstance(found, str):
