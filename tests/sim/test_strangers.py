@@ -255,3 +255,15 @@ def test_a_conviction_counts_if_the_session_is_placed_again_while_its_evidence_i
     monkeypatch.setattr(checks, "with_objects", interrupted)
     assert len(finished(community("scaled"))["quarantined"]) == 1
     assert results(events)["failed"] == 1
+
+
+def test_steps_of_contributors_still_count_when_a_pipeline_follows(events):
+    """The only PNode that may update is lost for good, so the session goes on as a pipeline, whose hosts give receipts."""
+
+    def change(plan):
+        plan = community(trusted=1, steps=6, checkpoint_every=2)(plan)
+        return replace(plan, faults=(occasions.fault("updater", "step", 4, duration_us=200 * occasions.SECOND_US),))
+
+    stats = finished(change)
+    assert [data["base_step"] > 0 for kind, data in events if kind == "placed"] == [False, True]
+    assert (stats["corrections"], "receipt_refused" in dict(events)) == (0, False)

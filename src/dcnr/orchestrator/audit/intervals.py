@@ -96,9 +96,8 @@ class Intervals:
 
     def bases(self) -> list[RestorePoint]:
         """States with which auditors may begin."""
-        if not self._context.wanted:
-            return []
-        return [*(interval.base for interval in self.unsettled()), *(() if self.base is None else (self.base,))]
+        newest = (self.base,) if self.base is not None and self._context.wanted else ()
+        return [*(interval.base for interval in self.unsettled()), *newest]
 
     def states_of(self, peer: PeerId) -> set[Sha256]:
         """States that a PNode has to keep, because steps after them may be computed again."""
@@ -113,6 +112,8 @@ class Intervals:
         """The state after a step is on two PNodes or in the store, and the step is done: an interval ends."""
         if self._log.fold.instance == self._placed.instance:
             self._placed = self._log.fold  # A twin may have taken the place of a host.
+        if self._placed.contributed:
+            return  # Its sums were audited within their steps, and its hosts give no receipts, even if a pipeline follows.
         spots = {spot.peer: spot for spot in self._placed.placement.values()}
         base = self.base or self._settled_base(spots, kept.step)
         if not self._context.wanted or self.ended or (base is not None and kept.step <= base.step):
