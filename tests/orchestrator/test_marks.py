@@ -130,6 +130,21 @@ def test_a_loss_goes_back_to_the_mark_and_not_to_the_commit(lost: int) -> None:
     assert stage.checkers.marks_used == 1
 
 
+def test_the_manifest_of_a_mark_does_not_follow_a_commit_that_is_being_invalidated() -> None:
+    stage = a_stage(checkpoint_every=10)
+    stage.run_until("log 3: Commit")
+    marked(stage, 12)
+    owner, written = owner_at(stage), len(owner_at(stage).commits.manifests)
+    stage.slow_store(0.1)
+    stage.kill(stage.pnodes[0])
+    stage.run_till(lambda: len(owner.commits.manifests) > written, "the manifest of the mark is being written")
+    stage.run_for(0.05)
+    owner.effects.flows.start(owner.commits._invalidate(10, "it is damaged"))
+    stage.run_till(lambda: bool(bases(stage)), "a rollback")
+    assert kinds(stage)[-2:] == ["Invalidate", "Rollback"]
+    assert manifest(stage, entries(stage)[-1]).previous is None
+
+
 def test_without_a_loss_the_store_hears_nothing_of_marks() -> None:
     stage = a_stage(checkpoint_every=10)
     marked(stage, 25)

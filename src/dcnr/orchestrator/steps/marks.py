@@ -122,6 +122,8 @@ class Marks(Snapshots[Mark]):
             previous = self._log.fold.newest()
             states = {v: state for v, state in self._states(mark).items() if state is not None}
             base = await self._commits.write(mark.step, states)
+            while self._log.appending:  # That entry comes first, and may invalidate the commit.
+                await self._log.outcome()
             if self._log.fold.newest() == previous:
                 return base
             # The manifest refers to a commit that is not the newest one any more.
