@@ -338,3 +338,11 @@ def updaters_are_lost_in_turn(plan: Scenario) -> Scenario:
     plan = contributing(plan, *losses, pnodes=3)
     limits = replace(plan.limits, rebalance_every_s=0.5)
     return replace(plan, recipe=replace(plan.recipe, steps=12), limits=limits)
+
+
+def owners_die_while_sums_travel(plan: Scenario) -> Scenario:
+    """Each leaves sums at updaters and adders, whose names the next owner does not know."""
+    delay_us = 200_000 + plan.recipe.seed % 10 * 100_000
+    deaths = (fault("orchestrator", "step", step, delay_us=delay_us, duration_us=SECOND_US) for step in (2, 4, 6, 8))
+    plan = contributing(plan, *deaths, pnodes=3, latency_us=(20_000, 80_000))
+    return replace(plan, recipe=replace(plan.recipe, steps=10, delay=1))

@@ -553,4 +553,12 @@ PLANTED = (
         "CheckpointAtomic",
         occasion=o.host_dies_before_its_audit,
     ),
+    _bug(
+        "sums that were sent for the previous owner are never deleted",
+        "dcnr.pnode.exchanging",
+        "return Discard(session=tasks.shared(session), keep=(), guarded=True)",
+        "return Delete(session=tasks.shared(session), objects=())",
+        "ShelfBounded",
+        occasion=o.owners_die_while_sums_travel,
+    ),
 )  # fmt: skip

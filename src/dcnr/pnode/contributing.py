@@ -31,7 +31,7 @@ from dcnr.network.analysis import analyse
 from dcnr.network.graph import from_canonical_json
 from dcnr.network.memory import contributor_bytes
 from dcnr.pnode import model_tasks as tasks
-from dcnr.pnode.exchanging import Exchanging, release
+from dcnr.pnode.exchanging import Exchanging, discard_received, release
 from dcnr.pnode.group import Cut
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.process import Process, Processes
@@ -137,6 +137,8 @@ class Contributor:
         """The link, the placement or the owner have changed."""
         if ticket.epoch != self.ticket.epoch:
             self.exchanging.stop()
+            if not self.updates:  # An updater does so when it is adopted.
+                self._out.append(discard_received(ticket.session))
         if (ticket.epoch, ticket.instance) != (self.ticket.epoch, self.ticket.instance):
             self._work = None  # Nothing is added that the new owner does not name.
         for each in self._rounds.values():

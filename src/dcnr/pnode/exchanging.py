@@ -220,5 +220,10 @@ def release(session: SessionId) -> list[Effect]:
     ]
 
 
+def discard_received(session: SessionId) -> Effect:
+    """Delete the sums that others have sent here. Only the owner that ordered them knew their names, and a new one has them sent again."""
+    return Discard(session=tasks.shared(session), keep=(), guarded=True)
+
+
 def as_slices(slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
     return tuple(m.Slice(sha256=each.sha256, size_bytes=each.size_bytes) for each in slices)

@@ -149,6 +149,8 @@ class Host(Assignment):
             self.reports.adopted(batched=batched)
             self.loading.adopted(token)
             self.inputs.adopted()
+            if self.updating is not None:
+                self.updating.adopted()
         self.reports.repeat_losses()
         self.link_up(owner)
         last_opened = self.inputs.last_opened

@@ -13,7 +13,7 @@ from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Admit, Delete, Download, Effect, Handle, Obtain
 from dcnr.pnode import model_tasks as tasks
 from dcnr.pnode.assignment import Assignment
-from dcnr.pnode.exchanging import as_slices, release
+from dcnr.pnode.exchanging import as_slices, discard_received, release
 from dcnr.pnode.group import Cut
 from dcnr.pnode.loading import Loading
 from dcnr.pnode.process import Process, Processes
@@ -95,6 +95,11 @@ class Updating:
     def admit(self, token: str) -> None:
         """Let others with this token bring sums and read what is published."""
         self._host.out.append(Admit(session=self._shared, token=token))
+
+    def adopted(self) -> None:
+        """The owner has changed. An update that the previous one has ordered still needs its sums."""
+        if not self._gathering and self._wanted is None:
+            self._host.out.append(discard_received(self._host.session))
 
     def has(self, process: Process) -> bool:
         return process is self._process

@@ -10,7 +10,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-_KEPT = frozenset({"dcnr.pnode.tasks", "dcnr.orchestrator.placement.problem", "dcnr.mirroring.marks"})
+_KEPT = frozenset(
+    {"dcnr.pnode.tasks", "dcnr.pnode.model_tasks", "dcnr.orchestrator.placement.problem", "dcnr.mirroring.marks"}
+)
 """Modules whose classes the simulator itself uses. They cannot be patched."""
 _ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.mirroring")
 
