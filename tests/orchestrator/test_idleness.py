@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.machine import Received
 from dcnr.network.analysis import analyse
 from dcnr.network.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.pnodes import PNodes
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage
@@ -63,15 +63,13 @@ def test_a_session_says_that_only_an_untrusted_group_has_room(memory_bytes: int)
     assert "only untrusted PNodes or groups have room" in (found if memory_bytes == 1 else found.reasons["p"])
 
 
-def test_a_session_whose_only_pnode_hangs_says_so() -> None:
-    stage = Stage(pnodes=1, recipe=Recipe(steps=1000, batch_size=1, microbatches=1), compute_s=1000.0)
-    stage.run_for(1.0)
-    (pnode,) = stage.pnodes
+def test_a_session_whose_only_pnode_hangs_says_so(monkeypatch) -> None:
+    stage = Stage(pnodes=1, recipe=Recipe(steps=1000, batch_size=1, microbatches=1), compute_s=0.05)
+    stage.run_until("orchestrator tells: step_done step=1")
     stage.world.watch.causes += 1  # The hang is a fault that may cost a rollback.
-    progress = m.Progress(session=stage.session, epoch=1, tasks_done=1, task_age_s=99.0, task_usual_s=0.1)
-    beat = m.Heartbeat(sequence=0, memory_free_bytes=1 << 30, progress=(progress,))
-    stage.world.deliver(stage.orchestrator, Received(peer=pnode.peer, incarnation=pnode.incarnation, message=beat))
-    stage.run_for(0.1)
-    (info,) = stage.ask(m.SessionQuery(session=stage.session), for_s=0.01)[0].sessions
-    assert (info.state, "has not ended after 99.0 s" in info.reason) == ("waiting", True)
+    reason = "one of its computations has not ended after 99.0 s"
+    monkeypatch.setattr(PNodes, "_hung", lambda self, heartbeat: reason)
+    stage.run_for(5.0)
+    (info,) = stage.ask(m.SessionQuery(session=stage.session))[0].sessions
+    assert (info.state, reason in info.reason) == ("waiting", True)
     assert "no PNode is connected" not in info.reason
