@@ -187,6 +187,26 @@ def test_generate_and_training_text_begin_with_the_bos_token(transformers, netwo
     ]
 
 
+def test_generate_follows_the_published_sampling_defaults_and_the_import_names_the_others(
+    transformers, network, tmp_path
+):
+    folder = write(transformers, CASES["qwen2"], tmp_path / "model", random=True)
+    published = json.loads((folder / "generation_config.json").read_text()) | {
+        "repetition_penalty": 5.0,
+        "num_beams": 1,
+    }
+    (folder / "generation_config.json").write_text(json.dumps(published))
+    theirs = Reference(transformers, folder)
+    network.net.add_release(read_pretrained(folder), name="penalized")
+    prompt = theirs.tokenizer(text := "The harbour had ships").input_ids
+    penalized, plain = (
+        theirs.complete(prompt, continues=True, most=40, repetition_penalty=one)[2] for one in (5.0, 1.0)
+    )
+    assert "".join(network.net.generate("penalized", text, 40, temperature=0)) == penalized != plain
+    (folder / "generation_config.json").write_text(json.dumps(published | {"suppress_tokens": [1]}))
+    assert read_pretrained(folder).remarks[-1].endswith("not followed here: suppress_tokens")
+
+
 def test_documents_are_separated_by_the_eos_token_of_the_release(transformers, tmp_path):
     read = read_pretrained(write(transformers, CASES["smollm2"], tmp_path / "model"))
     (tmp_path / "texts.jsonl").write_text('{"text": "a"}\n{"text": "b"}')

@@ -102,7 +102,8 @@ async def test_a_viewer_who_comes_after_the_end_sees_all_evaluations_and_no_mach
     crowd.train(22)
     crowd.state, crowd.evaluations = "finished", results
     async with watched(crowd) as state:
-        found = await state(lambda found: len(found["sessions"][SESSION]["losses"]) == 22)
+        found = await state(lambda found: True)
+        assert len(found["sessions"][SESSION]["losses"]) == 22, "already in the first state"
         assert found["sessions"][SESSION]["validations"] == {str(one.step): one.loss for one in results}
         assert (found["sessions"][SESSION]["working"], found["totals"]["working"]) == (0, 0)
         crowd.state, crowd.gone = "running", {2}

@@ -7,9 +7,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dcnr.adapters.http.answers import Part, Question, answer, own_sampling
+from dcnr.adapters.http.answers import Part, Question, answer
 from dcnr.adapters.http.ports import Model, Network, Prompt
 from dcnr.errors import UsageError
+from dcnr.serving.defaults import own_sampling
 
 OWN = {"temperature": 0.8}
 """For models without defaults of their own. At 1, small ones ramble."""

@@ -95,11 +95,12 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 
 def print_release(info: ReleaseInfo) -> None:
+    from dcnr.serving.defaults import not_followed
     from dcnr.session.release import TOKENIZER_CONFIG
 
     release = info.release
     defaults = dict(release.generation)
-    named = defaults.pop(TOKENIZER_CONFIG, {})
+    named, ignored = defaults.pop(TOKENIZER_CONFIG, {}), not_followed(defaults)
     facts = {
         "release": info.id,
         "name": release.name,
@@ -112,7 +113,8 @@ def print_release(info: ReleaseInfo) -> None:
         "tokenizer": "" if release.tokenizer is None else f"{release.tokenizer.vocab:,} tokens",
         "chat template": "yes" if release.chat_template else "",
         "special tokens": ", ".join(f"{name} {token}" for name, token in named.items() if isinstance(token, str)),
-        "generates with": ", ".join(f"{name} {value}" for name, value in defaults.items()),
+        "generates with": ", ".join(f"{name} {value}" for name, value in defaults.items() if name not in ignored),
+        "defaults not followed": ", ".join(ignored),
         "sessions that began with it": ", ".join(info.used_by) or "none",
     }
     print_fields({name: value for name, value in facts.items() if value})

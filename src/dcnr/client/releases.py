@@ -21,6 +21,7 @@ from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import (
+    CURRENT,
     TOKENIZER_CONFIG,
     Release,
     ReleaseInfo,
@@ -161,7 +162,7 @@ class ReleaseRequests(Requests):
         """
         for info in await self.releases():
             names = (info.release.network_name, info.shown_model, info.release.network, info.release.name)
-            if info.promoted and model in names:
+            if (info.promoted and model in names) or (info.current and model == CURRENT):
                 request = m.RollBackModel(model=info.release.network_name, release=info.id, force=force)
                 found = (await self.expect(request, m.ReleaseList)).releases
                 if not found and not force:  # An older orchestrator does not refuse.
@@ -171,7 +172,7 @@ class ReleaseRequests(Requests):
                         "promote another one (`dcnr model promote RELEASE`)"
                     )
                 return info_of(found[0]) if found else None
-        raise UnknownName(f"no release of a model {model!r} is promoted")
+        raise UnknownName(f"no release of a model {model!r} is promoted: `dcnr model list` shows the current ones")
 
     async def delete_release(self, name: str) -> str:
         """Delete a release, with the weights that no other one has. Returns its id.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Self
 
 from dcnr.client.answers import Answers
@@ -16,6 +17,7 @@ from dcnr.membership.invite import Invite
 from dcnr.network.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import Signed
+from dcnr.serving.defaults import own_sampling
 from dcnr.serving.detokenizer import Detokenizer, begins_text
 from dcnr.serving.special_tokens import end_tokens
 from dcnr.session.dataset import tokenizer_key
@@ -284,7 +286,7 @@ class Requests:
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
         # The weights of a running session are on its PNodes already, and the next question will be about newer ones.
         alone = isinstance(info, ReleaseInfo) or info.state in ENDED_STATES
-        async with aclosing(self._drawn(request, ends, alone)) as drawn:
+        async with aclosing(self._drawn(request, own_sampling(generation), ends, alone)) as drawn:
             async for token in drawn:
                 if token in ends:
                     break
@@ -293,15 +295,17 @@ class Requests:
         if rest := text.finish():
             yield rest
 
-    async def _drawn(self, request: m.Generate, ends: Sequence[int], alone: bool) -> AsyncGenerator[int]:
+    async def _drawn(
+        self, request: m.Generate, defaults: m.Sampling, ends: Sequence[int], alone: bool
+    ) -> AsyncGenerator[int]:
         """The tokens of a text. ``alone``: of one PNode that keeps what it has computed, if one can have the whole model. Otherwise of
-        several, which compute the complete text for each token."""
+        several, which compute the complete text for each token, and do not follow the model's sampling ``defaults``."""
         async with self.answers(request.target) as answers:
             if alone and await answers.fits(len(request.prompt) + request.max_tokens):
                 pieces = answers.stream(
                     request.prompt,
                     max_tokens=request.max_tokens,
-                    sampling=m.Sampling(temperature=request.temperature, top_p=request.top_p),
+                    sampling=replace(defaults, temperature=request.temperature, top_p=request.top_p),
                     seed=request.seed,
                     stop=ends,
                 )

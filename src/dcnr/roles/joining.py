@@ -154,7 +154,7 @@ def _check_named(community: Community, folder: HomeFolder) -> None:
         raise UsageError(
             f"the charter of community {community.id[:12]} does not name this orchestrator. A governor can add it with "
             f"`dcnr charter propose --add-orchestrator {key}`. If no orchestrator runs, they add it to a charter file, "
-            "which this one gets with --charter"
+            "which this one gets with --charter. For a new community, `dcnr charter new --orchestrator KEY` takes the same key"
         )
 
 

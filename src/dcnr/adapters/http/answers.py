@@ -3,27 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any
 
 from dcnr.adapters.http.ports import Model
-from dcnr.protocol.answering import LENGTH, RANGES, STOP, Sampling, TokenLogprobs
+from dcnr.protocol.answering import LENGTH, STOP, Sampling, TokenLogprobs
 from dcnr.serving.detokenizer import Detokenizer
-
-_OWN = ("temperature", "top_k", "top_p", "min_p", "repetition_penalty")
-"""Settings that are published with models."""
-
-
-def own_sampling(generation: Mapping[str, Any]) -> Sampling:
-    """A model's defaults, with the names of Hugging Face's ``generation_config.json``. What nobody could use is ignored."""
-    usable: dict[str, Any] = {
-        name: type(RANGES[name].least)(generation[name])
-        for name in _OWN
-        if isinstance(generation.get(name), int | float) and RANGES[name].least <= generation[name] <= RANGES[name].most
-    }
-    return Sampling(**usable)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from dcnr.adapters.http.answers import Part, Question, answer, own_sampling, together
+from dcnr.adapters.http.answers import Part, Question, answer, together
 from dcnr.adapters.http.fields import Fields
 from dcnr.adapters.http.operation import Metrics
 from dcnr.adapters.http.ports import Model, Network, Prompt
@@ -23,6 +23,7 @@ from dcnr.adapters.http.unsupported import refuse_unsupported
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, UsageError
 from dcnr.protocol.answering import RANGES, Sampling
+from dcnr.serving.defaults import own_sampling
 from dcnr.serving.detokenizer import begins_text
 from dcnr.session.release import CURRENT
 

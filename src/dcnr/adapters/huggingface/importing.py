@@ -31,6 +31,7 @@ from dcnr.network.analysed import Network
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import Definition
 from dcnr.runtime.tensors import widened
+from dcnr.serving.defaults import not_followed
 from dcnr.session.state_format import opening
 
 CONTEXT = 1024
@@ -104,13 +105,18 @@ def read_pretrained(
     dropout = [name for name, rate in read.values.items() if name in DROPOUT and rate]
     if dropout:
         remarks.append(f"neither texts nor training use dropout, so these fields have no effect: {', '.join(dropout)}")
+    generation = {**read_generation(folder, read.values), **tokenizer.generation}
+    if ignored := not_followed(generation):
+        remarks.append(
+            f"these defaults for generated text are kept for the export, but not followed here: {', '.join(ignored)}"
+        )
     return Folder(
         definition=network.definition,
         parameters=network.parameter_count,
         size_bytes=size,
         tokenizer=tokenizer.data,
         chat_template=read_template(folder),
-        generation={**read_generation(folder, read.values), **tokenizer.generation},
+        generation=generation,
         licence=read_licence(folder),
         origin=origin or origin_of(folder),
         ignored=read.ignored,

@@ -62,7 +62,8 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
             work.append(f"trains {count} of the {len(runs[session].info.placement)} VNodes of {name(session)}")
             why.append(runs[session].why.get(info.descriptor.peer, ""))
     work += [f"computes gradients for {name(one.session)}" for one in shared.values() if one.computes]
-    work += [f"is {answering(serving)}" for serving in info.servings]
+    if info.servings:
+        work.append("is " + "; ".join(map(answering, info.servings)))
     why += [text for one in shared.values() for text in (one.state, one.second_updater)]
     reasons = "; ".join(filter(None, why))
     if info.colour == "yellow":

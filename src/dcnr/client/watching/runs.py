@@ -90,6 +90,11 @@ class WatchedRun:
     def ongoing(self) -> bool:
         return self.info.state not in ENDED_STATES
 
+    @property
+    def loaded(self) -> bool:
+        """Whether the session's own stream has brought its history."""
+        return self.seen >= min(self.info.step, self.info.committed_step) if self.ongoing else self.complete
+
     def take(self, event: SessionEvent, unix_s: float, *, logged: bool) -> None:
         """An event of the orchestrator's log, which may be old, or of the session's own stream, which has every step."""
         self.complete &= logged  # The stream continues, so the session was resumed.

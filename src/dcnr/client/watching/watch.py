@@ -36,6 +36,8 @@ class Watch:
         self._client, self._limits = client, client.limits
         self._state: Mapping[str, Any] = {}
         self._changed = asyncio.Event()
+        self._heard = asyncio.Event()
+        """Set by each event of a session's stream."""
         self._viewers = 0
         self._ended = False
         self._watching: asyncio.Task[None] | None = None
@@ -94,16 +96,16 @@ class Watch:
         loop, unseen, rounds = asyncio.get_running_loop(), 0, 0
         try:
             while unseen < LINGER:
-                begun = loop.time()
                 try:
+                    if not rounds:
+                        await self._load_histories()
+                    begun = loop.time()
                     self._publish(await self._patiently(everything=rounds % RARELY == 0))
                     rounds, pause_s = rounds + 1, 10 * (loop.time() - begun)
                 except DCNRError as error:
                     self._away(str(error))
                     pause_s = 0.0
-                # The first round begins the streams, and the second one shows what they have brought.
-                pause_s = 0.2 if rounds == 1 and pause_s else max(pause_s, self._limits.page_interval_s)
-                await asyncio.sleep(min(pause_s, self._limits.http_silence_s))
+                await asyncio.sleep(min(max(pause_s, self._limits.page_interval_s), self._limits.http_silence_s))
                 unseen = 0 if self._viewers else unseen + 1
         finally:
             streams, self._streams = self._streams.values(), {}
@@ -111,6 +113,15 @@ class Watch:
             for stream in streams:
                 stream.cancel()
             await asyncio.gather(*streams, return_exceptions=True)
+
+    async def _load_histories(self) -> None:
+        """Start the streams, and give them a moment to bring curves and evaluations, so that the first state is complete."""
+        await self._patiently(everything=False)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * self._limits.page_interval_s):
+                while not all(run.loaded for run in self._view.runs.values()):
+                    self._heard.clear()
+                    await self._heard.wait()
 
     async def _patiently(self, *, everything: bool) -> dict[str, Any]:
         """Viewers hear that it takes long, but the questions stay open: a slow line needs the time, and so does the client to turn from
@@ -188,6 +199,7 @@ class Watch:
                 # The log only has the events of its own orchestrator. Those without a number are repetitions.
                 elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
                 self._view.take(record, logged=False, source=run.info.owner if elsewhere and record.sequence else "")
+                self._heard.set()
 
     # --- details --------------------------------------------------------------------------------------------
 
