@@ -27,6 +27,7 @@ from dcnr.session.events import KINDS
 from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, manifest_key, object_key
 from dcnr.session.notices import NOTICES
 from dcnr.session.record import Record
+from dcnr.sim import releases
 from dcnr.sim.calm import Calm
 from dcnr.sim.compute import Oracle
 from dcnr.sim.process import Process
@@ -347,6 +348,8 @@ class Checkers:
         self.rollbacks = 0
         self._told = 0
         """The newest step that was reported to clients."""
+        self._begun = 0
+        """The newest step that was begun in the current placement, or its base."""
         self.moves = 0
         self.marks_used = 0
         """Rollbacks to a state that only PNodes had."""
@@ -403,6 +406,8 @@ class Checkers:
         match entry.kind:
             case Kind.ACQUIRE:
                 self._acquires[entry.index] = entry
+                if before.owner != entry.author:  # It cannot know of steps that an earlier rollback has withdrawn.
+                    self._told = min(self._told, self._begun)
             case Kind.PLACE | Kind.ROLLBACK | Kind.MOVE:
                 self._placed(entry)
             case Kind.COMMIT:
@@ -425,7 +430,7 @@ class Checkers:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
         if self.fold.base.manifest is not None and self.fold.base.manifest not in self.manifests:
             self._marked(self.fold.base)
-        self._placements[entry.index] = self.fold
+        self._placements[entry.index], self._begun = self.fold, self.fold.base.step
 
     def _marked(self, base: Base) -> None:
         """Check that an uncommitted base is newer than every commit, and that PNodes have its states, equal to the oracle's."""
@@ -447,7 +452,12 @@ class Checkers:
                 if vnode in self._oracle.kernels.updated:
                     raise Violation("CheckpointAtomic", f"base {base} has no state of {vnode}")
                 continue
-            if stored.sha256 != hashlib.sha256(right).hexdigest() or stored.version != version:
+            # Until the first commit, a VNode that is never updated has the object of the release with which the session began.
+            released = () if vnode in self._oracle.kernels.updated else (releases.weights(self._oracle)[vnode],)
+            if (
+                stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (right, *released))
+                or stored.version != version
+            ):
                 self._watch.differs(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
             having = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
@@ -566,6 +576,8 @@ class Checkers:
 
     def _sent(self, process: Process, message: Any) -> None:
         oracle = self._oracle
+        if isinstance(message, m.OpenMicrobatch | m.Work):
+            self._begun = max(self._begun, message.step)
         match message:
             case m.TensorFrame():
                 oracle.state(message.step)

@@ -110,6 +110,8 @@ class Faults:
                 world.start(pnode)
                 self._over(1_000_000)
             case "slow":
+                # A task that takes so long counts as hanging.
+                causes = int(self._scenario.compute_us[1] * pnode.speed * SLOW > 1e6 * world.limits.task_age_floor_s)
                 self._for_a_time(
                     fault, partial(self._slow, pnode), f"{pnode.name} is slow", f"{pnode.name} is fast again"
                 )
@@ -180,7 +182,7 @@ class Faults:
             case _:
                 return
         self.struck.append(fault.kind)
-        if fault.kind in ("crash", "updater", "pause", "leave", "compute"):
+        if fault.kind in ("crash", "updater", "pause", "leave", "compute", "slow"):
             # A task fails when the PNode gets the next one. The others are noticed within seconds.
             world.watch.struck(pnode, causes, math.inf if fault.kind == "compute" else fault.duration_us + NOTICED_US)
         else:
