@@ -346,3 +346,21 @@ def owners_die_while_sums_travel(plan: Scenario) -> Scenario:
     deaths = (fault("orchestrator", "step", step, delay_us=delay_us, duration_us=SECOND_US) for step in (2, 4, 6, 8))
     plan = contributing(plan, *deaths, pnodes=3, latency_us=(20_000, 80_000))
     return replace(plan, recipe=replace(plan.recipe, steps=10, delay=1))
+
+
+def links_break_while_sums_travel(plan: Scenario) -> Scenario:
+    breaks_us = tuple(range(SECOND_US, 12 * SECOND_US, 370_000))
+    plan = contributing(plan, pnodes=3, latency_us=(20_000, 60_000), compute_us=QUICK_US, breaks_us=breaks_us)
+    return replace(plan, recipe=replace(plan.recipe, steps=16, delay=1))
+
+
+def updater_leaves_after_a_takeover(plan: Scenario) -> Scenario:
+    """It is the only one, and also a contributor. The PNode that takes its place joins late."""
+    plan = contributing(
+        plan,
+        fault("join", "step", 3, first=1),
+        fault("orchestrator", "step", 2),
+        fault("leave", "step", 5, duration_us=SECOND_US),
+        pnodes=2,
+    )
+    return replace(plan, recipe=replace(plan.recipe, steps=20), limits=replace(plan.limits, rebalance_every_s=NEVER_S))

@@ -561,4 +561,20 @@ PLANTED = (
         "ShelfBounded",
         occasion=o.owners_die_while_sums_travel,
     ),
+    _bug(
+        "a lost order to delete sums is not repeated",
+        "dcnr.orchestrator.contributing.orders",
+        "if deleted := self._deleted.pop(peer, None):",
+        "if deleted := ():",
+        "ShelfBounded",
+        occasion=o.links_break_while_sums_travel,
+    ),
+    _bug(
+        "an updater that was taken over is not withdrawn when the session moves",
+        HOSTING,
+        "        self._holding |= self._updaters()\n",
+        "        self._holding |= self._updaters() if self._log.fold.instance > self._log.fold.epoch else set()\n",
+        "Leaver",
+        occasion=o.updater_leaves_after_a_takeover,
+    ),
 )  # fmt: skip

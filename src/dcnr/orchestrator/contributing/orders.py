@@ -61,6 +61,8 @@ class Orders:
         self._open: dict[PeerId, _Open] = {}
         self._changed: dict[PeerId, None] = {}
         self._number = 0
+        self._deleted: dict[PeerId, dict[Sha256, Instant]] = {}
+        """Objects that each PNode was recently told to delete, and until when that is repeated on a new link. Nothing confirms it."""
 
     def next_number(self) -> int:
         """For an order or a message: higher than all before."""
@@ -68,6 +70,7 @@ class Orders:
         return self._number
 
     def send(self, peer: PeerId, step: int, what: m.Slice, to: PeerId, ended: Ended) -> Order:
+        self._deleted.get(to, {}).pop(what.sha256, None)
         found, order = self._new(peer, ended, self._patience.send_s)
         found.send[order.number] = m.Transfer(number=order.number, step=step, object=what, peer=self._neighbour(to))
         return order
@@ -108,6 +111,8 @@ class Orders:
 
     def repeat(self, peer: PeerId) -> None:
         """A link was opened: an older one may have lost orders or outcomes."""
+        if deleted := self._deleted.pop(peer, None):
+            self.unused(peer, deleted)
         if peer in self._open:
             self._changed[peer] = None
 
@@ -119,6 +124,10 @@ class Orders:
     def give_up(self, lost: PeerId | None = None) -> None:
         """End the orders that take too long, or all of a PNode that is lost."""
         now = self._now()
+        if lost is None:
+            self._deleted = {
+                peer: told for peer, told in self._deleted.items() if max(told.values(), default=now) > now
+            }
         for peer in list(self._open) if lost is None else self._open.keys() & {lost}:
             for number in [number for number, until in self._open[peer].until.items() if lost or until <= now]:
                 if (ended := self._open[peer].pop(number)) is not None:
@@ -144,6 +153,10 @@ class Orders:
                     unused=tuple(found.unused),
                 ),
             )
+            if found.unused:
+                now = self._now()
+                recent = {sha256: until for sha256, until in self._deleted.get(peer, {}).items() if until > now}
+                self._deleted[peer] = recent | dict.fromkeys(found.unused, Instant(now + self._patience.add_s))
             found.unused = []
             if not found.ended:
                 del self._open[peer]

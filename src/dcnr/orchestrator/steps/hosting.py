@@ -73,6 +73,7 @@ class Hosting:
         """A placement is in the log. Its hosts may have their tickets already, from a previous owner."""
         placement = self._log.fold.placement
         self.unticketed, self.unwithdrawn, self.replaced = set(), set(), set()
+        self._holding |= self._updaters()
         self.unloaded = {spot.peer for vnode, spot in placement.items() if vnode in self._commits.stateful}
         self._with_snapshots |= {spot.peer for spot in placement.values()}
         if self._log.fold.contributed:
@@ -92,7 +93,6 @@ class Hosting:
             for peer, node in self._effects.nodes.items()
             if node.usable and peer in self._holding and peer not in hosts
         }
-        self._holding |= set(hosts)
         self.released = False
         self.send_tickets()
         for peer in sorted(self.unwithdrawn):
