@@ -19,7 +19,7 @@ def main() -> None:
             raise OSError(ctypes.get_errno(), f"no way into the namespace {namespace}")
     # A PNode that has to start itself again does it with these words.
     sys.argv = [module, *arguments]
-    sys.orig_argv = [sys.executable, "-m", *sys.argv]
+    sys.orig_argv = [sys.executable, "-P", "-m", *sys.argv]
     importlib.import_module(module).main()
 
 

@@ -20,6 +20,7 @@ from typer.testing import CliRunner, Result
 
 from dcnr.cli.main import app
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
+from dcnr.runtime.terminal import strip_controls
 from tests.adapters.event_files import points
 
 STEPS = 12
@@ -269,7 +270,7 @@ def test_text_comes_from_the_newest_commit(dcnr: Any, trained: list[dict[str, An
     (by_name,) = lines(dcnr("generate", "gpt", "green bottles", *ask, "--json"))
     assert (by_name["session"], by_name["step"]) == (newest["session"], newest["committed_step"])
     plain = dcnr("generate", trained[0]["session"], "green bottles", *ask)
-    assert plain.stdout == f"green bottles{by_session['text']}\n"
+    assert plain.stdout == strip_controls(f"green bottles{by_session['text']}\n", keep="\r\f")
     assert f"step {STEPS}" in plain.stderr
 
 
