@@ -15,7 +15,7 @@ from typing import Any
 from dcnr.errors import ProtocolError
 from dcnr.flow import Flow, Pause
 from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
-from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown
+from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
 from dcnr.orchestrator.session.phase import Phase, allowed
 from dcnr.orchestrator.steps.step import done_before
 from dcnr.pnode.fence import FENCE
@@ -26,6 +26,7 @@ from dcnr.session.checkpoint import Manifest
 from dcnr.session.events import KINDS
 from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, manifest_key, object_key
 from dcnr.session.notices import NOTICES
+from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.sim import releases
 from dcnr.sim.calm import Calm
@@ -73,6 +74,8 @@ class Watch:
         """Sessions that wait for a placement, with the (process, life) of their owner."""
         self._overtaken: dict[Checkers, Checkers] = {}
         """Waiting sessions, each with a younger one that waited too and has been placed since."""
+        self._waited: dict[bytes, frozenset[Checkers]] = {}
+        """By log entry: the sessions that waited when its author decided on it, which may be long before it is durable."""
         self._calm_us = -1
         self._questions: dict[Flow[object], object] = {}
         """What flows waited for soon after the end of all sessions and faults."""
@@ -119,7 +122,7 @@ class Watch:
             checkers.created(key, data)
             self._charge()
             self._calm.entry(session, checkers.log[-1], checkers.oracle.recipe)
-            self._waits_no_more(checkers)
+            self._waits_no_more(checkers, self._waited.pop(data, frozenset()))
 
     # --- the older first -----------------------------------------------------------------------------------
 
@@ -129,19 +132,20 @@ class Watch:
         # The owner remembers a refusal for up to 1.5 times this long, by its own clock and from when it arrives.
         refused_us = self._world.limits.recover_wait_s * 1.6e6
         was_refused = self._world.now_us - checkers.refused_us <= refused_us
-        alike = other is not None and checkers.oracle.recipe.rows == other.oracle.recipe.rows
+        alike = other is not None and _needs(checkers.oracle.recipe) == _needs(other.oracle.recipe)
         if other is not None and alike and not was_refused and other not in self._waiting:
             raise Violation(
                 "OlderFirst", f"session {checkers.session} waits while the younger {other.session} is placed"
             )
         self._waiting[checkers] = (process.name, process.life)
 
-    def _waits_no_more(self, checkers: Checkers) -> None:
-        """The session was placed, has ended, or has a new owner."""
+    def _waits_no_more(self, checkers: Checkers, waited: Collection[Checkers]) -> None:
+        """The session was placed, has ended, or has a new owner. ``waited``: the sessions that waited when this was decided."""
         where = self._waiting.pop(checkers, None)
         self._overtaken.pop(checkers, None)
         for other, there in self._waiting.items():
-            if where == there and checkers.log[-1].kind in PLACING and self._age[other] < self._age[checkers]:
+            older = other in waited and self._age[other] < self._age[checkers]
+            if where == there and checkers.log[-1].kind in PLACING and older:
                 self._overtaken[other] = checkers
 
     # --- processes -----------------------------------------------------------------------------------------
@@ -193,6 +197,8 @@ class Watch:
                 if not is_temporary(session):
                     self.of(session).sent(process, message)
                     self._calm.sent(process, message)
+            case StoreCreate(key=key, data=entry) if "/log/" in key:
+                self._waited.setdefault(entry, frozenset(self._waiting))
             case Compute(what=Forward() | Backward() as task):
                 self._consumed(process, task)
             case Emit(kind=kind, data=data) if process.role == "orchestrator" and (wrong := _untyped(kind, data)):
@@ -323,6 +329,11 @@ class Watch:
             held = process.table.live()
             if held:
                 raise Violation("BoundedConserved", f"{process.name} still holds {held[:5]} ({len(held)} in all)")
+
+
+def _needs(recipe: Recipe) -> tuple[int, int]:
+    """What the least memory of a simulated session depends on, besides its model."""
+    return recipe.rows, recipe.delay
 
 
 def _question(flow: Any) -> object:

@@ -110,8 +110,9 @@ class Faults:
                 world.start(pnode)
                 self._over(1_000_000)
             case "slow":
-                # A task that takes so long counts as hanging.
-                causes = int(self._scenario.compute_us[1] * pnode.speed * SLOW > 1e6 * world.limits.task_age_floor_s)
+                task_us = int(self._scenario.compute_us[1] * pnode.speed * SLOW)
+                causes = int(task_us > 1e6 * world.limits.task_age_floor_s)  # Such a task counts as hanging.
+                self._over(fault.duration_us + task_us, trouble=False)  # The last slow one may end that late.
                 self._for_a_time(
                     fault, partial(self._slow, pnode), f"{pnode.name} is slow", f"{pnode.name} is fast again"
                 )

@@ -6,6 +6,7 @@ State machines, copying and continuation are those of real processes. :mod:`dcnr
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -14,9 +15,11 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.errors import Refused, StoreError
+from dcnr.ids import Sha256
 from dcnr.mirroring.marks import BEGUN, CONTINUED, SOURCE
 from dcnr.network.analysis import analyse
 from dcnr.network.graph import canonical_json, json_bytes
+from dcnr.session.checkpoint import Manifest
 from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.sim import community
@@ -243,8 +246,17 @@ class _Story:
             self._later(S, self._continued)
             return
         self.client = world.client([world.heir])
+        if self.loss == "eroded":
+            self.client.seen = self._steps_without_losses()
         self.client.start()
         self._later(10 * S, self._return)
+
+    def _steps_without_losses(self) -> int:
+        """Nobody is told the steps up to a manifest that was lost before the mirror had copied it."""
+        stored = (data for key, data in self.world.mirror.objects.items() if "/manifests/" in key)
+        copied = {Sha256(hashlib.sha256(data).hexdigest()): data for data in stored}
+        manifests = (Manifest.from_bytes(data, sha256) for sha256, data in copied.items())
+        return max((each.losses[0][0] - 1 for each in manifests if each.previous not in (None, *copied)), default=0)
 
     def _return(self) -> None:
         """The old store is found, and its orchestrators start. Some reach the mirror, others only PNodes."""
