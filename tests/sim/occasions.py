@@ -364,3 +364,12 @@ def updater_leaves_after_a_takeover(plan: Scenario) -> Scenario:
         pnodes=2,
     )
     return replace(plan, recipe=replace(plan.recipe, steps=20), limits=replace(plan.limits, rebalance_every_s=NEVER_S))
+
+
+def owner_dies_before_a_failure_is_logged(plan: Scenario) -> Scenario:
+    """The weights are not finite after some step, and the store refuses the rollback."""
+    faults = (
+        fault("read_only", "step", 1, duration_us=8 * SECOND_US),
+        fault("orchestrator", "step", 1, delay_us=7 * SECOND_US, duration_us=2 * SECOND_US),
+    )
+    return contributing(plan, *faults, pnodes=2, not_finite=True, compute_us=QUICK_US)

@@ -577,4 +577,12 @@ PLANTED = (
         "Leaver",
         occasion=o.updater_leaves_after_a_takeover,
     ),
+    _bug(
+        "a new owner does not count a step that was not finite",
+        "dcnr.orchestrator.session.failures",
+        "self._new.append((message.step, message.not_finite[0]))",
+        "pass",
+        "LiveAndCalm",
+        occasion=o.owner_dies_before_a_failure_is_logged,
+    ),
 )  # fmt: skip

@@ -97,6 +97,7 @@ class Publishing:
         """A previous owner had the sums of this step, and the updaters were at work when it ended."""
         owner, step = self._owner, message.step
         if message.not_finite:
+            owner.failures.inherited(message)
             owner.placing.roll_back()
             return
         steps.skip_to(step)

@@ -85,6 +85,8 @@ async def _adopt(owner: Owner) -> bool:
     find = updated if owner.fold.contributed else standing
     found = find(adoption, owner.steps, owner.fold.furthest().step, stateful)
     if found is None:
+        for _, message in adoption.reports:
+            owner.failures.inherited(message)
         return False
     owner.effects.emit("adopted", owner.id, {"step": found.done_step, "hosts": len(answers), "instance": instance})
     _continue(owner, found, adoption)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.session.phase import Phase
 from dcnr.orchestrator.steps.step import StepMachine
+from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Kind
 
@@ -40,6 +41,11 @@ class Failures:
     def logged(self) -> None:
         """A placement that names them is in the log, or the session was resumed."""
         self._new = []
+
+    def inherited(self, message: m.Message) -> None:
+        """Count a step that an updater found not to be finite for a previous owner, which has not logged it. A rollback follows."""
+        if isinstance(message, m.Published) and message.not_finite and message.step not in dict(self.known()):
+            self._new.append((message.step, message.not_finite[0]))
 
     def waits(self) -> bool:
         """Whether nothing may be opened until others have computed a step again."""
