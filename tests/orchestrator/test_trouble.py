@@ -335,6 +335,17 @@ def test_a_refused_session_goes_on_as_soon_as_the_memory_is_free(held_s: float) 
     assert "orchestrator tells: step_done step=1" in stage.lines
 
 
+def test_memory_that_became_free_bit_by_bit_does_not_delay_the_session() -> None:
+    stage, hosts = refusing(0)
+    hosts.serving_bytes = hosts.free_bytes() - 10
+    while stage.lines.count("orchestrator tells: ticket_refused") < 8:
+        hosts.serving_bytes -= 1
+        stage.run_for(1.0)
+    hosts.serving_bytes = 0
+    stage.run_for(3 * stage.limits.heartbeat_interval_s)
+    assert "orchestrator tells: step_done step=1" in stage.lines
+
+
 def test_a_pnode_that_refuses_although_it_reports_free_memory_is_asked_ever_more_rarely() -> None:
     stage, hosts = refusing(0)
     hosts._make_room = lambda host: 10

@@ -40,6 +40,14 @@ def test_every_checkpoint_is_stored_although_steps_overlap(
     recipe = {"checkpoint_every": every, "gradient_bits": gradient_bits, "delay": delay}
     assert train(seen, recipe, compute_s=0.002, store_s=0.02) == [*range(every, STEPS, every), STEPS]
     assert not seen.of("checkpoint_skipped")
+    assert not seen.of("checkpoints_slow")
+
+
+@pytest.mark.parametrize(("every", "told"), [(2, 1), (50, 0)])
+def test_followers_learn_when_steps_mostly_wait_for_checkpoints(seen: Seen, every: int, told: int) -> None:
+    recipe = {"checkpoint_every": every, "gradient_bits": 0, "steps": 60}
+    assert train(seen, recipe, compute_s=0.002, store_s=0.05) == [*range(every, 60, every), 60]
+    assert len(seen.of("checkpoints_slow")) == told
 
 
 def test_a_large_checkpoint_gets_as_long_as_the_steps_between_two(seen: Seen) -> None:

@@ -15,3 +15,8 @@ def test_receipts_that_arrive_after_a_move_count() -> None:
     """The session moves as soon as a step is stored, while a receipt for it is still on its way."""
     _, violation = honest_session(121)
     assert violation == ""
+
+
+def test_the_state_of_a_base_stays_while_a_session_returns_to_it() -> None:
+    _, violation = honest_session(116)
+    assert violation == ""

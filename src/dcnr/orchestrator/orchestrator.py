@@ -72,6 +72,7 @@ class OrchestratorMachine:
     """Decides for one orchestrator. See :mod:`dcnr.machine`.
 
     ``secret`` signs data tokens (16 to 64 random bytes of this start). ``wall_clock`` is read whenever the Unix time is needed.
+    Without it, the machine's monotonic time stands in for the Unix time, which suits only simulations.
     """
 
     def __init__(

@@ -284,9 +284,8 @@ class PNodes:
     def _heartbeat(self, peer: PeerId, node: Node, message: m.Heartbeat) -> None:
         if node.rival is not None:
             self._tell_of_rival(peer, node, node.rival)
-        self._tell_quarantine(
-            peer, node
-        )  # The PNode counts down, but the end follows the wall clock, which may be set.
+        # The PNode counts down, but the end follows the wall clock, which may be set.
+        self._tell_quarantine(peer, node)
         node.memory_free_bytes = message.memory_free_bytes
         node.paused = message.paused
         node.home_problem = message.home_problem[: self._effects.limits.address_characters]

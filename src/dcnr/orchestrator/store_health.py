@@ -15,7 +15,8 @@ STALLED, RECOVERED = "store_stalled", "store_recovered"
 
 
 class StoreHealth:
-    """Emits one event when the store has completed no read, or no write, for ``store_patience_s``, and one when it does both again."""
+    """Emits one event when the store has completed no read, or no write, for ``store_patience_s``, and one when it does both in time
+    again."""
 
     def __init__(self, effects: Effects) -> None:
         self.stalled = ""
@@ -23,6 +24,8 @@ class StoreHealth:
         self._effects = effects
         self._pending: dict[str, tuple[Instant, str]] = {}
         """By kind of probe: when the first one after the last success began, and the newest error."""
+        self._slow: set[str] = set()
+        """Kinds of probes whose last success came late."""
         self._since = effects.awake
         """When the stall began."""
 
@@ -42,8 +45,9 @@ class StoreHealth:
         if error:
             self._pending[kind] = self._pending.get(kind, (self._effects.awake, ""))[0], error
             return
+        self._slow = self._slow | {kind} if self._is_late(kind, 1.0) else self._slow - {kind}
         self._pending.pop(kind, None)
-        if self.stalled and not self._overdue():
+        if self.stalled and not self._slow and not self._overdue():
             self.stalled = ""
             self._effects.emit(RECOVERED, None, {"took_s": round(self._effects.awake - self._since, 1)})
 

@@ -362,9 +362,8 @@ class PNodeMachine:
     def _link_up(self, event: LinkUp) -> None:
         self._links.up(self._now, event)
         if event.role == "orchestrator":
-            if (
-                self._quarantine is not None
-            ):  # It may have ended while this machine slept. If not, that is said on the new link.
+            # A quarantine may have ended while this machine slept. If not, that is said on the new link.
+            if self._quarantine is not None:
                 self._quarantine = self._quarantine[0], self._now
             self._home.link_up(self._now)
             self._heartbeat(complete=True)
@@ -503,9 +502,8 @@ class PNodeMachine:
                 self._out.append(Emit(kind="home_copied", data=data))
             case m.Quarantined(reason=reason, seconds=seconds):
                 before = self._quarantine
-                if (
-                    before is not None and before[0].reason == reason
-                ):  # All orchestrators repeat it, with the time left.
+                # All orchestrators repeat it, with the time left.
+                if before is not None and before[0].reason == reason:
                     self._quarantine = before[0], Instant(self._now + seconds)
                 elif seconds > 0:
                     self._quarantine = message, Instant(self._now + seconds)

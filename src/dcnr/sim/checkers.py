@@ -132,7 +132,7 @@ class Watch:
         # The owner remembers a refusal for up to 1.5 times this long, by its own clock and from when it arrives.
         refused_us = self._world.limits.recover_wait_s * 1.6e6
         was_refused = self._world.now_us - checkers.refused_us <= refused_us
-        alike = other is not None and _needs(checkers.oracle.recipe) == _needs(other.oracle.recipe)
+        alike = other is not None and _fits_instead(checkers.oracle.recipe, other.oracle.recipe)
         if other is not None and alike and not was_refused and other not in self._waiting:
             raise Violation(
                 "OlderFirst", f"session {checkers.session} waits while the younger {other.session} is placed"
@@ -331,9 +331,9 @@ class Watch:
                 raise Violation("BoundedConserved", f"{process.name} still holds {held[:5]} ({len(held)} in all)")
 
 
-def _needs(recipe: Recipe) -> tuple[int, int]:
-    """What the least memory of a simulated session depends on, besides its model."""
-    return recipe.rows, recipe.delay
+def _fits_instead(older: Recipe, younger: Recipe) -> bool:
+    """Whether the older of two simulated sessions of one model needs no more memory than the younger."""
+    return older.rows == younger.rows and older.delay <= younger.delay
 
 
 def _question(flow: Any) -> object:
@@ -463,7 +463,7 @@ class Checkers:
                 if vnode in self._oracle.kernels.updated:
                     raise Violation("CheckpointAtomic", f"base {base} has no state of {vnode}")
                 continue
-            # Until the first commit, a VNode that is never updated has the object of the release with which the session began.
+            # A VNode that is never updated may have the object of the release with which the session began.
             released = () if vnode in self._oracle.kernels.updated else (releases.weights(self._oracle)[vnode],)
             if (
                 stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (right, *released))

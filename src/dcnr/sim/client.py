@@ -48,6 +48,8 @@ class Client:
         self.steps = self._oracle.recipe.steps
         self._session = ""
         self.seen = 0
+        self.forgotten = 0
+        """Steps up to this one may be missing at the beginning, because the store has lost their losses."""
         self.index = 0
         self.ended = ""
         self.reason = ""
@@ -179,7 +181,7 @@ class Client:
         if isinstance(event, StepDone):
             if event.step <= self.seen:
                 return
-            if event.step != self.seen + 1:
+            if event.step > (self.seen or self.forgotten) + 1:
                 raise Violation("ClientView", f"StepDone({event.step}) is told after {self.seen}")
             expected = oracle.loss(event.step)
             if event.loss != expected:

@@ -247,7 +247,7 @@ class _Story:
             return
         self.client = world.client([world.heir])
         if self.loss == "eroded":
-            self.client.seen = self._steps_without_losses()
+            self.client.forgotten = self._steps_without_losses()
         self.client.start()
         self._later(10 * S, self._return)
 

@@ -159,7 +159,7 @@ def check_network(given: str | None) -> Iterator[Check]:
 def check_clock(theirs: float, before: float, after: float) -> Check:
     """Compare clocks. ``theirs`` was read between ``before`` and ``after`` of our clock, all in seconds.
 
-    DCNR decides nothing by wall clocks, but stores, certificates and people use them.
+    Training does not depend on wall clocks, but invites, certificates, quarantines and stores do.
     """
     ahead = max(0.0, before - theirs) or min(0.0, after - theirs)
     ours, other = moment(after), moment(theirs)

@@ -91,7 +91,7 @@ class Corrections:
             await owner.effects.pause(owner.effects.limits.store_retry_s)
         if not self._counts(found):
             return
-        clean = [step for step in self._kept(found.step) if step < found.unproven]
+        clean = [step for step in self.kept(found.step) if step < found.unproven]
         base = RestorePoint(step=clean[-1], states={}) if clean else found.base
         owner.emit(
             events.Corrected(
@@ -116,7 +116,7 @@ class Corrections:
         later = found.instance != owner.fold.instance
         return owner.phase in ONGOING and not (later and owner.fold.base.step < (found.counted or found.step))
 
-    def _kept(self, step: int) -> list[int]:
+    def kept(self, step: int) -> list[int]:
         """Steps of the states to which the session can return. The initial state is one of them as long as the oldest commit is not
         much newer. Otherwise a PNode that is found late could undo all training."""
         commits = [commit.step for commit in self._owner.fold.commits]

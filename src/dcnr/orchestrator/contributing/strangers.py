@@ -126,9 +126,9 @@ class Strangers:
         """Whether the commit of a step is the newest one from before what somebody here has computed since its newest audit. If
         that is the initial state, the first commit is kept: a session returns to its beginning only as long as it has that one."""
         owner = self._owner
-        steps = [commit.step for commit in owner.fold.commits]
-        later = [each for each in steps if each > step]
-        after = 0 if step == min(steps, default=0) <= owner.recipe.checkpoint_every else step
+        kept = owner.corrections.kept(step)
+        later = [each for each in kept if each > step]
+        after = 0 if kept[:2] == [0, step] else step
         here = (found for peer, found in self._unaudited.items() if owner.contributors.has(peer))
         return any(after < found.since <= min(later, default=found.since) for found in here)
 

@@ -294,31 +294,40 @@ class Placing:
             {"peer": peer, "reason": answer.reason, "missing_bytes": answer.missing_bytes},
         )
         # After another refusal, nothing may be reserved there any more.
-        room = max(0, self.needs().get(peer, 0) - answer.missing_bytes)
+        needed = self.needs().get(peer, 0)
+        room = max(0, needed - answer.missing_bytes)
         if owner.fold.contributed and not answer.missing_bytes:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-        effects.flows.start(self._retry(peer, room, for_memory=bool(answer.missing_bytes) or owner.fold.contributed))
+        for_memory = bool(answer.missing_bytes) or owner.fold.contributed
+        effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
 
-    async def _retry(self, peer: PeerId, room_bytes: int, *, for_memory: bool) -> None:
-        """Use a PNode again that refused a ticket when it had ``room_bytes`` free. ``for_memory``: do so as soon as its heartbeats show
-        more free memory. Otherwise it takes about ``recover_wait_s``, because nothing tells when a disk is cleared."""
+    async def _retry(self, peer: PeerId, room_bytes: int, needed_bytes: int, *, for_memory: bool) -> None:
+        """Use a PNode again that refused a ticket of ``needed_bytes`` when it had ``room_bytes`` free. ``for_memory``: do so as soon as
+        its heartbeats show that enough memory has become free, or after a backoff if they show some more. Otherwise it takes about
+        ``recover_wait_s``, because nothing tells when a disk is cleared."""
         effects, limits = self._owner.effects, self._owner.effects.limits
         # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
         jitter, node = 0.5 + effects.share(self._owner.id), effects.nodes[peer]
         until = Instant(effects.awake + limits.recover_wait_s * jitter)
         backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
-        pause_s, least_bytes, refused_at = backoff_s * jitter, room_bytes, effects.now
+        backed_off = Instant(effects.awake + backoff_s * jitter)
+        pause_s, least_bytes, refused_at = limits.heartbeat_interval_s * jitter, room_bytes, effects.now
         while not effects.reached(until) and self._owner.active:
-            least_bytes = min(least_bytes, node.memory_free_bytes)
+            before_bytes = node.memory_free_bytes
+            least_bytes = min(least_bytes, before_bytes)
             await effects.pause(pause_s)
-            if for_memory and node.pulse.heard_at > refused_at and node.memory_free_bytes > least_bytes:
-                # Each attempt costs a log entry, so back off in case the memory only seems to be free.
+            pause_s = limits.heartbeat_interval_s
+            if not for_memory or node.pulse.heard_at <= refused_at:
+                continue
+            if before_bytes < needed_bytes <= node.memory_free_bytes:
+                break
+            if node.memory_free_bytes > least_bytes and effects.reached(backed_off):
+                # Each attempt costs a log entry, so back off in case the memory does not suffice, or only seems to be free.
                 self._backoff_s = min(2 * backoff_s, limits.recover_wait_s)
                 break
-            pause_s = limits.heartbeat_interval_s
         self._refused.pop(peer, None)
         self._updating.discard(peer)
         self._owner.place_if_waiting()

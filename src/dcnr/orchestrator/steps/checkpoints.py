@@ -63,8 +63,10 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._took_s = 0.0
         """Duration of the last complete checkpoint, from the end of its step until it was verified."""
         self._polling = False
-        self._skipped = False
-        """Whether followers were told that checkpoints are skipped, which they are once for each placement."""
+        self._placed_at, self._waited_s = effects.now, 0.0
+        """When the placement began, and how long its steps have waited for previous checkpoints."""
+        self._told: set[str] = set()
+        """Kinds of events about slow checkpoints that were emitted for this placement."""
 
     @property
     def committing(self) -> bool:
@@ -104,6 +106,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         if self._current is not None or self.busy:
             # The last checkpoint is never skipped, however slow the store is.
             return step != self._training.recipe.steps and not (self.due(step) and self._waits_for_store(step))
+        if self.due(step):
+            self._count_wait(step)
         self._gated = step
         self._hold = step if self.wanted else 0
         self._begin(Checkpoint(step=step, waiting=set(self._training.hosts())))
@@ -120,14 +124,25 @@ class Checkpoints(Snapshots[Checkpoint]):
         if self.full:
             return False
         if took_s >= max(effects.limits.store_patience_s, self._interval_s):
-            if not self._skipped:
-                self._skipped = True
-                effects.emit("checkpoint_skipped", self._id, {"step": step, "took_s": round(took_s, 1)})
+            self._tell_once("checkpoint_skipped", step, took_s)
             return False
         if not self._polling:
             self._polling = True
             effects.after(effects.limits.store_retry_s, self._poll)
         return True
+
+    def _count_wait(self, step: int) -> None:
+        """The checkpoint of a step begins. Tell followers if waiting for previous checkpoints takes most of the session's time."""
+        now = self._effects.now
+        self._waited_s += now - self._due[1]
+        most_s = max(self._effects.limits.store_patience_s, (now - self._placed_at) / 2)
+        if self._waited_s >= most_s and step != self._training.recipe.steps:
+            self._tell_once("checkpoints_slow", step, self._took_s)
+
+    def _tell_once(self, kind: str, step: int, took_s: float) -> None:
+        if kind not in self._told:
+            self._told.add(kind)
+            self._effects.emit(kind, self._id, {"step": step, "took_s": round(took_s, 1)})
 
     def _poll(self) -> None:
         self._polling = False
@@ -139,7 +154,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         """Called when a placement starts from ``base_step``. Snapshots of an older placement are ignored."""
         self._current = None
         self._hold = 0
-        self._gated, self._skipped = base_step, False
+        self._gated, self._told = base_step, set()
+        self._placed_at, self._waited_s = self._effects.now, 0.0
         self._due = base_step, self._effects.now
         self._refusals, self._reported, self._pause_s, self._again_at = 0, set(), 0.0, self._effects.now
 
