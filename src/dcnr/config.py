@@ -175,8 +175,8 @@ class Limits:
     """A store that completes no read, or no write, for this long is reported as stalled: an orchestrator tries each at least every 2 s,
     and single failures are normal. A step whose checkpoint is due waits at least this long for the previous checkpoint."""
     create_patience_s: float = 15.0
-    """If the store does not accept a client's network or session, the client gets the reason after this time, which is before
-    its call times out (``request_timeout_s``)."""
+    """If the store does not accept a client's network or session, or stalls a query, the client gets the reason after this time,
+    which is before its call times out (``request_timeout_s``)."""
     unreadable_retry_s: float = 10.0
     """Pause until a session that could not be read is read again because a PNode hosts it."""
     store_request_timeout_s: float = 20.0

@@ -22,7 +22,7 @@ from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.kinds import MISLABELLED
-from dcnr.protocol.messages import FollowSession, Heartbeat, SessionList, SessionQuery, TicketAnswer
+from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry
 from dcnr.session.recipe import Recipe
@@ -351,6 +351,15 @@ def test_a_pnode_that_refuses_although_it_reports_free_memory_is_asked_ever_more
     hosts._make_room = lambda host: 10
     stage.run_for(120.0)
     assert 6 <= stage.lines.count("orchestrator tells: ticket_refused") <= 20
+    assert [kind for kind in stage.client.events if kind in ("placed", "waiting")][-1] == "waiting"
+
+
+def test_a_query_that_waits_for_a_stalled_store_is_refused_with_that_reason() -> None:
+    stage = Stage(pnodes=1, recipe=replace(RECIPE, steps=3000), compute_s=0.02)
+    stage.run_until("orchestrator tells: step_done step=2")
+    stage.slow_store(40.0)
+    (refusal,) = stage.ask(ReadSession(session=stage.session), for_s=16.0)
+    assert (refusal.kind, refusal.reason) == ("StoreUnavailable", "the store does not answer")
 
 
 @pytest.mark.parametrize(

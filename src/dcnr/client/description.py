@@ -101,7 +101,11 @@ def describe(event: SessionEvent, details: bool = False) -> str | None:
         case Suspended():
             return f"suspended at step {event.step}: {event.reason}"
         case Stopped():
-            return f"stopped at step {event.step}"
+            return (
+                f"stopped; the last checkpoint is of step {event.step}"
+                if event.step
+                else "stopped without a checkpoint"
+            )
         case Failed():
             return f"failed: {event.reason}"
         case Finished():

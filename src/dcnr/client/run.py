@@ -317,7 +317,7 @@ def last_event(info: m.SessionInfo) -> SessionEvent:
         case "finished":
             return Finished(step=info.step, loss=info.loss)
         case "stopped":
-            return Stopped(step=info.step)
+            return Stopped(step=info.committed_step)
         case "suspended":
             return Suspended(step=info.step, reason=info.reason)
         case "failed":

@@ -124,7 +124,7 @@ NOTICES: Mapping[str, Notice] = {
     "task_failed": Notice(WARNING, "step {step} has failed[ in VNode {vnode}]: {reason}", "cause"),
     "mark_failed": Notice(WARNING, "the states of step {step} are not copied to other PNodes: {reason}"),
     "evaluation_skipped": Notice(WARNING, "a checkpoint[ of step {step}] is not evaluated: {reason}"),
-    "checkpoint_skipped": Notice(WARNING, "the checkpoint of step {step} is skipped, and others may be: storing one takes {took_s} s or more, which is longer than the steps between two", followed=True),
+    "checkpoint_skipped": Notice(WARNING, "the checkpoint of step {step} is skipped, and others may be: storing an earlier one has taken {took_s} s or more", followed=True),
     "checkpoints_slow": Notice(WARNING, "steps spend most of their time waiting for checkpoints, which take {took_s} s each: a larger --checkpoint-every trains faster", "step", followed=True),
     "checkpoint_unreadable": Notice(WARNING, "PNode {peer} cannot read the checkpoint of step {step}: {reason}"),
     # the store

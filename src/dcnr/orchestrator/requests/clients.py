@@ -149,6 +149,22 @@ class Clients:
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
         """``None``: the answer follows. Raises :class:`DCNRError` to refuse the request."""
+        if not isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork):
+            return await self._answer(request, message)
+        # These queries change nothing, so they can be refused while they wait for a stalled store. A timeout would not name the cause.
+        effects, pending = self._effects, True
+
+        def late() -> None:
+            if pending and (stalled := self._beats.store_health.stalled):
+                effects.refuse(request, StoreUnavailable(stalled))
+
+        effects.after(effects.limits.create_patience_s, late)
+        try:
+            return await self._answer(request, message)
+        finally:
+            pending = False
+
+    async def _answer(self, request: int, message: Any) -> m.Message | None:
         sessions = self._sessions
         if sessions.reading:
             raise Unavailable("the orchestrator has just started and is still reading its store")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from dcnr.ids import LogIndex, PeerId, VNodeId
+from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
@@ -34,6 +34,8 @@ class Placing:
         """PNodes that refused tickets: their free memory, and any other reason."""
         self._updating: set[PeerId] = set()
         """PNodes that refused to update this model, because they do that for the session of another orchestrator."""
+        self._waited_after = Instance(0)
+        """The newest placement after which followers were told that the session waits."""
         self._backoff_s = 0.0
         """The shortest pause after a refusal, if earlier retries have not let the session run."""
 
@@ -135,8 +137,9 @@ class Placing:
 
     def _wait(self, reason: str) -> None:
         owner = self._owner
-        if owner.reason != reason:
+        if owner.reason != reason or self._waited_after != owner.fold.instance:
             owner.emit(events.Waiting(reason=reason))
+        self._waited_after = owner.fold.instance
         owner.become(Phase.WAITING)
         owner.reason = reason
         owner.moves.refuse(reason)
