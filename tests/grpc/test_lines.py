@@ -616,7 +616,7 @@ async def test_a_transfer_whose_connection_is_closed_reports_it(kind: str) -> No
         running = asyncio.create_task(transfer)
         await shelf.began.wait()
         await client.close()
-        # grpc.aio only cancels calls that are being read at this moment. Others end because of the silence.
+        # grpc.aio only cancels calls that are being read at this moment. Others end at the next health check.
         with pytest.raises(Unreachable):
             await running
         assert client._channels == {}

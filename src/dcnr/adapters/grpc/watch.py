@@ -93,7 +93,11 @@ class Watch:
         self._look_later()
 
     async def _ask(self) -> None:
-        check = self._check(health_pb2.HealthCheckRequest(), timeout=self._limits.red_most_s)
+        try:
+            check = self._check(health_pb2.HealthCheckRequest(), timeout=self._limits.red_most_s)
+        except grpc.aio.UsageError:  # Closing a channel cancels only the calls that are being read at that moment.
+            self.silent = "the connection was closed"
+            return
         try:
             await check
         except grpc.aio.AioRpcError as error:
