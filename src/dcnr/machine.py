@@ -393,9 +393,9 @@ class HomeScanned(Event):
     sessions: Mapping[SessionId, float] = field(default_factory=dict)
     """Names under which the home has states or retained tensors, with the seconds since these last changed."""
     weights: tuple[Sha256, ...] = ()
-    """Cached for serving."""
+    """Weight files that are cached for inference."""
     shards: tuple[Sha256, ...] = ()
-    """Cached of remote tables."""
+    """Cached shards of remote tables."""
     problem: str = ""
     """Why the home cannot be written."""
 

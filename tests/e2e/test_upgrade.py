@@ -32,7 +32,7 @@ from tests.released import SOURCES
 def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     first: str, later: str, options: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its orchestrator goes through both releases. At first, it has a PNode of each."""
+    """A rolling upgrade: the orchestrator runs each of two released versions, and the network begins with a PNode of each."""
     for release in {first, later}:
         with tarfile.open(SOURCES[release]) as archive:
             archive.extractall(tmp_path / release, filter="data")

@@ -41,7 +41,7 @@ async def ask(address: str, message: m.Message) -> m.SessionCreated:
 @pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its processes know a node type that the first release did not."""
+    """The processes that continue the store know a node type that the first release did not."""
     packages = install(tmp_path / "packages")
     monkeypatch.setenv(
         "PYTHONPATH", os.pathsep.join([str(packages), os.environ.get("PYTHONPATH", "")]).strip(os.pathsep)

@@ -355,7 +355,7 @@ def links_break_while_sums_travel(plan: Scenario) -> Scenario:
 
 
 def updater_leaves_after_a_takeover(plan: Scenario) -> Scenario:
-    """It is the only one, and also a contributor. The PNode that takes its place joins late."""
+    """The only updater, which is also a contributor, leaves. The PNode that takes its place joins late."""
     plan = contributing(
         plan,
         fault("join", "step", 3, first=1),

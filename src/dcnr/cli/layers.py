@@ -183,8 +183,7 @@ def read(path: Path, contexts: Contexts) -> Layer:
         # TOML allows invisible characters only in comments and strings. The parser stops at the first one that is elsewhere.
         invisibles = cleaned(text)[1]
         if any(f"(at line {one.line}," in str(error) for one in invisibles):
-            causes = (f"{path}, line {one.line}, column {one.column}: {one.problem}" for one in invisibles)
-            raise ConfigError("\n".join(causes)) from error
+            raise ConfigError("\n".join(one.message(path) for one in invisibles)) from error
         raise ConfigError(f"config file {path} cannot be read: {error}") from error
     # Whatever name a table has, its values are for both.
     shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}

@@ -59,8 +59,7 @@ def read_pnodes(file: Path) -> tuple[Candidate, ...]:
         if not invisibles:
             raise
         _parse_pnodes(file, visible)  # Its errors have another cause.
-        causes = (f"{file}, line {one.line}, column {one.column}: {one.problem}" for one in invisibles)
-        raise UsageError("\n".join(causes)) from error
+        raise UsageError("\n".join(one.message(file) for one in invisibles)) from error
 
 
 def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:

@@ -182,10 +182,10 @@ def up(
         if orchestrators > 1:
             what = f"{orchestrators} orchestrators, {what}"
         say(f"network at {net.address}: {what}, home {folder}" + (f", store {store}" if store else ""))
-        if not inside or charter is not None:
-            say(
-                f"{'PNodes of this machine' if inside else 'others'} can join it{f' at {listen}' * inside}:  dcnr invite"
-            )
+        if not inside:
+            say("others can join it:  dcnr invite")
+        elif charter is not None:
+            say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
         for child in net.gateways:
             say(offers(child.address))
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")

@@ -25,6 +25,9 @@ class Invisible:
     problem: str
     """What was found and what to do, for a message."""
 
+    def message(self, file: object) -> str:
+        return f"{file}, line {self.line}, column {self.column}: {self.problem}"
+
 
 def name_at(text: str, position: int) -> str:
     """The name of an invisible character for a message; '' if the text has another character there, or none."""

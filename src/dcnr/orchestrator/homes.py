@@ -71,8 +71,8 @@ class Homes:
             await sessions.read(session)
 
     async def _unneeded(self, objects: Iterable[Sha256]) -> tuple[Sha256, ...]:
-        """Those that are not the weights of a release or of a session's newest checkpoint, nor data of an unfinished session. They are
-        cached, so a mistake only costs a download."""
+        """The cached objects that are neither weights of a release or of a session's newest checkpoint, nor data of an unfinished
+        session. All can be fetched again, so a mistake only costs a download."""
         rest = set(objects)
         if rest:
             await self._releases.fresh()

@@ -105,7 +105,7 @@ class PNodeMachine:
         self._quarantine: tuple[m.Quarantined, Instant] | None = None
         """The newest one, and its end."""
         self._restart: tuple[m.WorkerRestart, ...] = ()
-        """The newest one."""
+        """The newest restart of a worker, if there was one."""
         self._restart_at = Instant(0.0)
         self.hung = ""
         """Why the process has ended, if it should start again: its compute thread hangs."""

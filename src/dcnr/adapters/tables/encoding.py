@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 
 from dcnr.errors import InvalidData
@@ -36,6 +36,20 @@ def encoding_of(path: Path, start: bytes) -> str:
         return "utf-16-le"
     if start[::2].count(0) > len(start) / 4 and not start[1::2].count(0):
         return "utf-16-be"
+    status = path.stat()
+    if status.st_size <= READ_BYTES:  # It could be rewritten within the resolution of its time stamp.
+        return _scan(path)
+    return _scan_once(path, (status.st_ino, status.st_size, status.st_ctime_ns))
+
+
+@lru_cache(maxsize=1024)
+def _scan_once(path: Path, _version: tuple[int, int, int]) -> str:
+    """:func:`_scan` for one version of a file, whose header is read several times before its rows are."""
+    return _scan(path)
+
+
+def _scan(path: Path) -> str:
+    """UTF-8 or Windows-1252, which only the whole file tells apart."""
     invalid = _first_invalid(path)
     if invalid is None:
         return UTF8

@@ -214,7 +214,7 @@ class Corpus:
     # --- records -------------------------------------------------------------------------------------------
 
     def _records(self, path: Path) -> Generator[Piece]:
-        """Of a file with a record on each line, or with a JSON array of records, which people give the same extension."""
+        """The text of the records in a JSON Lines file, or in a JSON array, which people give the same extension."""
         texts = self._decoded(path)
         first = next(texts).removeprefix("\ufeff")
         is_array, parts = bool(json_array.BEGINNING.match(first)), chain((first,), texts)

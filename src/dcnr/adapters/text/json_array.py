@@ -12,7 +12,7 @@ from dcnr.errors import InvalidData
 from dcnr.network.invisible import name_at
 
 BEGINNING = re.compile(r"[ \t\r\n]*\[")
-"""Of a JSON array."""
+"""Matches the beginning of a JSON array."""
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MOST = 16
 """A syntax error this near to the end of what was read may be a token that continues, such as an escaped surrogate pair."""

@@ -69,7 +69,7 @@ def solve(problem: Problem) -> Placement | str:
     if not shared:
         return found
     if isinstance(found, str):
-        return f"{found}; {shared}" if shared is _UNTRUSTED else found
+        return f"{found}; {shared}" if shared == _UNTRUSTED else found
     return replace(found, why={vnode: f"{why}; {shared}" for vnode, why in found.why.items()})
 
 

@@ -79,9 +79,9 @@ class Clients:
         self._serving = serving
         self._models = models
         self._followers = followers
-        self.releases = self._releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
-        effects.model_name = self._releases.model_of_session
-        self._creation = Creation(effects, sessions, self._releases)
+        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
+        effects.model_name = self.releases.model_of_session
+        self._creation = Creation(effects, sessions, self.releases)
         self._initial: dict[tuple[NetworkId, str], Owner] = {}
         """Serving instances with weights that belong to no session: those of releases, by network and release, and the initial ones of
         networks, without one."""
@@ -143,8 +143,8 @@ class Clients:
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),
             learning_rate=owner.recipe.newest_rate,
-            model_name=self._releases.model_of_session(owner.record),
-            init_release=self._releases.init_name(owner.record),
+            model_name=self.releases.model_of_session(owner.record),
+            init_release=self.releases.init_name(owner.record),
         )
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
@@ -211,11 +211,11 @@ class Clients:
                 await owner.history.count_targets()
                 self._serving.validate(request, owner, k)
             case m.PromoteSession(session=name, step=step, release=release) if name:
-                return await self._as_owner(name, partial(self._releases.promote, request, step, release))
+                return await self._as_owner(name, partial(self.releases.promote, request, step, release))
             case m.ListReleases() | m.PrepareRelease() | m.CreateRelease() | m.PromoteSession():
-                return await self._releases.answer(request, message)
+                return await self.releases.answer(request, message)
             case m.RollBackModel() | m.DeleteRelease():
-                return await self._releases.answer(request, message)
+                return await self.releases.answer(request, message)
             case m.Generate(target=target):
                 await sessions.all_fresh()
                 self._serving.generate(request, message, await self._weights_of(target, self._trained))
@@ -230,25 +230,25 @@ class Clients:
 
     async def _learn_names(self) -> None:
         """Read the releases if a session began with one that is not known yet, as after a restart."""
-        if self._releases.lacks_bases():
-            await self._soon(self._releases.fresh())
+        if self.releases.lacks_bases():
+            await self._soon(self.releases.fresh())
 
     async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
         """What ``find`` finds, or a release."""
         try:
             return await self._sessions.find_new(target, find)
         except UnknownName:
-            await self._releases.fresh()
-            if (release := self._releases.named(target)) is None:
+            await self.releases.fresh()
+            if (release := self.releases.named(target)) is None:
                 raise
-            return self._without_session(await self._releases.network(release), release)
+            return self._without_session(await self.releases.network(release), release)
 
     async def _answering(self, target: str, precision: str) -> Weights:
         """The newest weights that a name means, for answers of single PNodes."""
-        await self._releases.fresh()
-        release = self._releases.named(target)
+        await self.releases.fresh()
+        release = self.releases.named(target)
         if release is not None:
-            owner = self._without_session(await self._releases.network(release), release)
+            owner = self._without_session(await self.releases.network(release), release)
         else:
             await self._sessions.all_fresh()
             owner = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
@@ -271,8 +271,8 @@ class Clients:
             step=step,
             manifest=manifest,
             precision=precision,
-            tokenizer=await self._releases.tokenizer(owner) if release is None else release.tokenizer,
-            release=release or self._releases.base(owner.record),
+            tokenizer=await self.releases.tokenizer(owner) if release is None else release.tokenizer,
+            release=release or self.releases.base(owner.record),
             released=release is not None,
         )
 
@@ -300,8 +300,8 @@ class Clients:
         check_charter(self._effects, network.id)
         check_limit(self._effects, "parameters", network.parameter_count)
         if network.id not in self._sessions.networks:
-            await self._soon(self._releases.fresh())
-            self._releases.check_name(network.definition.name)
+            await self._soon(self.releases.fresh())
+            self.releases.check_name(network.definition.name)
         key = definition_key(network.id)
 
         def late(reason: str) -> None:
@@ -334,7 +334,7 @@ class Clients:
             network = self._sessions.find_network(target)
         owners = [o for o in self._sessions.owners.values() if o.network.id == network.id and o.fold.commits]
         if not owners:
-            names = ", ".join(map(repr, self._releases.names_of(network.id)[-3:]))
+            names = ", ".join(map(repr, self.releases.names_of(network.id)[-3:]))
             instead = f", or name a release of it: {names}" if names else ""
             raise missing(f"model {target!r} has no session with a checkpoint: train it first{instead}")
         return max(owners, key=lambda o: (o.record.created_unix_s, o.id))
