@@ -13,11 +13,11 @@ import typer.main
 
 import dcnr
 from checks.files import at, package_files, report
-from dcnr.adapters.yaml_network import load_analysed
 from dcnr.cli.layers import ANYWHERE
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
+from dcnr.model.io.yaml_file import load_analysed
 from tests.sources import ROOT, SRC
 
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])

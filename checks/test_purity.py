@@ -10,7 +10,7 @@ from pathlib import Path
 
 import dcnr
 from checks.files import at, code, module_name, package_files, report
-from tests.sources import ROOT, SRC
+from tests.sources import ROOT
 
 PURE = (
     "ids",
@@ -19,14 +19,19 @@ PURE = (
     "machine",
     "flow",
     "protocol",
-    "network",
+    "model",
     "session",
     "membership",
     "trust",
     "orchestrator",
     "pnode",
-    "serving",
+    "inference.scheduler",
+    "inference.validation",
+    "inference.detokenizer",
+    "inference.sampling_defaults",
+    "inference.special_tokens",
 )
+IMPURE = ("model.io",)
 ALLOWED = {
     "__future__",
     "abc",
@@ -44,7 +49,6 @@ ALLOWED = {
     "math",
     "struct",
     "typing",
-    "dcnr",
 }
 EXTRA = {
     "dcnr.orchestrator.placement.search": {"numpy"},
@@ -54,12 +58,12 @@ EXTRA = {
     # Whether an address is a loopback address.
     "dcnr.orchestrator.pnodes": {"ipaddress"},
     # The caller's line for its errors.
-    "dcnr.network.builder": {"sys"},
+    "dcnr.model.builder": {"sys"},
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.
     "dcnr.session.columns": {"unicodedata", "shlex"},
     "dcnr.session.numbering": {"shlex"},
     # The category and the name of a character in a file.
-    "dcnr.network.invisible": {"re", "unicodedata"},
+    "dcnr.model.invisible": {"re", "unicodedata"},
     # Ids in a text.
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},
@@ -67,21 +71,29 @@ EXTRA = {
     # When a result was wrong, in words.
     "dcnr.trust.ledger": {"datetime"},
     # "Did you mean ...?" in its errors.
-    "dcnr.network.types": {"difflib"},
+    "dcnr.model.types": {"difflib"},
 }
 HEAVY = ("torch", "grpc", "asyncio")
 
 
+def is_pure(module: str) -> bool:
+    name = f"{module}."
+    return name.startswith(tuple(f"dcnr.{p}." for p in PURE)) and not name.startswith(
+        tuple(f"dcnr.{p}." for p in IMPURE)
+    )
+
+
 def pure_files() -> list[Path]:
-    return [p for p in package_files() if p.relative_to(SRC / "dcnr").parts[0].removesuffix(".py") in PURE]
+    return [path for path in package_files() if is_pure(module_name(path))]
 
 
 def test_a_pure_module_imports_only_what_is_allowed() -> None:
     report(
-        f"{at(path, line)}: found an import of {name}, expected one of ALLOWED or EXTRA"
+        f"{at(path, line)}: found an import of {name}, expected a pure module, or one of ALLOWED or EXTRA"
         for path in pure_files()
         for line, name in code(path).imports
-        if name.split(".")[0] not in ALLOWED | EXTRA.get(module_name(path), set()) or name.startswith("numpy.random")
+        if not (is_pure(name) or name in ("dcnr", "dcnr.inference"))
+        and (name.split(".")[0] not in ALLOWED | EXTRA.get(module_name(path), set()) or name.startswith("numpy.random"))
     )
 
 

@@ -10,20 +10,19 @@ LINES_MOST = 950
 BROAD = {
     "dcnr.runtime.worker": 2,
     "dcnr.runtime.driver": 1,
-    "dcnr.adapters.text.tokenizer": 1,
-    "dcnr.adapters.text.workers": 1,
-    "dcnr.sim.world": 1,
+    "dcnr.data.text.tokenizer": 1,
+    "dcnr.data.text.workers": 1,
+    "dcnr.devtools.sim.world": 1,
 }
 """Process boundaries: where ``except Exception`` may stand, and how often. Each logs the error with its context."""
-PRINTERS = ("dcnr.cli",)
+COMMANDS = ("dcnr.cli", "dcnr.devtools.bench", "dcnr.devtools.faults")
 EXITS = ("sys.exit", "exit", "quit", "os._exit", "logging.basicConfig", "structlog.configure", "os.getenv")
-PROCESS_OWNERS = ("dcnr.cli", "dcnr.roles", "dcnr.adapters.telemetry", "dcnr.adapters.torch")
+PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute")
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")
 STARTED_BY_NAME = {
     "dcnr": "the package",
     "dcnr.cli.main": "the console script",
     "dcnr.app": "for programs that start processes",
-    "dcnr.wiring": "for programs that import it",
 }
 EVERYTHING = (*package_files(), *suite_files())
 
@@ -44,10 +43,10 @@ def test_tests_do_not_sleep() -> None:
 
 def test_only_the_command_line_prints() -> None:
     report(
-        f"{at(path, line)}: found {name}(), expected it in {', '.join(PRINTERS)} only"
+        f"{at(path, line)}: found {name}(), expected it in {', '.join(COMMANDS)} only"
         for path in package_files()
         for line, name, _ in code(path).calls
-        if name in ("print", "breakpoint", "input") and not belongs_to(path, PRINTERS)
+        if name in ("print", "breakpoint", "input") and not belongs_to(path, COMMANDS)
     )
 
 

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 import dcnr
-from dcnr.adapters.files import HomeFolder
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.membership.invite import Invite
@@ -21,6 +20,7 @@ from dcnr.roles.orchestrator import _on_lan, run_orchestrator
 from dcnr.roles.process import listen_on
 from dcnr.runtime.driver import Driver
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
+from dcnr.system.files import HomeFolder
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:50050", "192.168.1.5:50050", "example.org:50050", "[::]:50050"])

@@ -10,9 +10,6 @@ from typing import NoReturn
 import pytest
 
 import dcnr
-from dcnr.adapters.charters import seal
-from dcnr.adapters.files import HomeFolder
-from dcnr.adapters.store.folder import FolderStore
 from dcnr.errors import NotAdmitted, Refused, Unreachable, UsageError
 from dcnr.membership.community import Community, admit
 from dcnr.membership.discovery import REMEMBERED
@@ -22,6 +19,9 @@ from dcnr.protocol.messages import Join, Joined
 from dcnr.roles.joining import Membership, found_or_find
 from dcnr.roles.pnode import run_pnode
 from dcnr.runtime.keys import PrivateKey, open_key
+from dcnr.store.folder import FolderStore
+from dcnr.system.charter_files import seal
+from dcnr.system.files import HomeFolder
 from dcnr.trust.charter import Charter, id_of
 from tests.trust.test_charter import FIRST, after
 
@@ -188,7 +188,7 @@ def test_a_refusal_comes_before_anything_that_takes_long(tmp_path: Path, monkeyp
 
     monkeypatch.setattr("dcnr.roles.joining.OrchestratorClient", Orchestrators)
     monkeypatch.setattr("dcnr.roles.pnode.measure_kernels", measured)
-    monkeypatch.setattr("dcnr.adapters.telemetry.configure", lambda *_, **__: None)
+    monkeypatch.setattr("dcnr.system.logs.configure", lambda *_, **__: None)
     monkeypatch.delenv("DCNR_LIFELINE", raising=False)
     invite = Invite(community="c" * 64, addresses=("dead:1", "here:1"), join_key="secret")
     with pytest.raises(NotAdmitted, match="revoked"):

@@ -8,19 +8,19 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.charters import seal
-from dcnr.adapters.grpc.credentials import Security
 from dcnr.errors import Refused
 from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import peer_of
-from dcnr.pnode.kinds import MISLABELLED, TIMED
+from dcnr.pnode.audit.misbehaviors import MISLABELLED, TIMED
 from dcnr.protocol.messages import ListNodes, NodeInfo, NodeList
 from dcnr.roles import misbehaving
 from dcnr.roles.misbehaving import Liar, Mislabelling
+from dcnr.system.charter_files import seal
+from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.charter import id_of
 from tests.cli.test_nodes import node
-from tests.grpc.community import CHARTER, GOVERNOR, PRODUCER, community
-from tests.torch.test_executor import Table
+from tests.compute.test_executor import Table
+from tests.transport.community import CHARTER, GOVERNOR, PRODUCER, community
 
 TEST = replace(CHARTER, test=True)
 ME = peer_of(PRODUCER.key)

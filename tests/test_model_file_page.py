@@ -12,12 +12,12 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-from dcnr.adapters.yaml_network import ENTRY_KEYS, TOP_KEYS, load_analysed
 from dcnr.cli.main import app
 from dcnr.errors import InvalidNetwork
-from dcnr.network.analysed import METRICS
-from dcnr.network.reference import keys_markdown
-from dcnr.network.types import COMMON_KEYS
+from dcnr.model.io.yaml_file import ENTRY_KEYS, TOP_KEYS, load_analysed
+from dcnr.model.network import METRICS
+from dcnr.model.reference import keys_markdown
+from dcnr.model.types import COMMON_KEYS
 from tests.sources import ROOT
 
 PAGE = (ROOT / "docs" / "model-file.md").read_text()

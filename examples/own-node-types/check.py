@@ -3,10 +3,10 @@
 import torch
 from dcnr_prelu import PRELU
 
-from dcnr.adapters.torch.library import LIBRARY
+from dcnr.compute.library import LIBRARY
 from dcnr.ids import VNodeId
-from dcnr.network.node_type import Call, Example, NodeType, TensorSpec
-from dcnr.network.types import normalise_config
+from dcnr.model.node_type import Call, Example, NodeType, TensorSpec
+from dcnr.model.types import normalise_config
 
 
 def check(kind: NodeType, example: Example) -> None:

@@ -1,6 +1,6 @@
 """A node type of one's own: a rectifier whose slope below zero is learned, one per feature (He et al., 2015)."""
 
-from dcnr.network.node_type import (
+from dcnr.model.node_type import (
     Call,
     Example,
     Library,

@@ -6,14 +6,17 @@ Every public name is loaded when it is first used (PEP 562), so that ``import dc
 from __future__ import annotations
 
 import importlib
+import sys
 from typing import TYPE_CHECKING, Any
+
+from dcnr.moved import FormerNames
 
 if TYPE_CHECKING:
     from dcnr import errors as errors
     from dcnr import oracle as oracle
     from dcnr.errors import DCNRError as DCNRError
-    from dcnr.network import templates as templates
-    from dcnr.network.builder import Graph as Graph
+    from dcnr.model import templates as templates
+    from dcnr.model.builder import Graph as Graph
     from dcnr.roles import client as _wiring
     from dcnr.roles.client import connect as connect
     from dcnr.roles.client import load as load
@@ -53,8 +56,8 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "load": ("dcnr.roles.client", "load"),
     "pretrained": ("dcnr.roles.pretrained", "pretrained"),
     "save_pretrained": ("dcnr.roles.pretrained", "save_pretrained"),
-    "Graph": ("dcnr.network.builder", "Graph"),
-    "templates": ("dcnr.network.templates", None),
+    "Graph": ("dcnr.model.builder", "Graph"),
+    "templates": ("dcnr.model.templates", None),
     "oracle": ("dcnr.oracle", None),
     "errors": ("dcnr.errors", None),
     "DCNRError": ("dcnr.errors", "DCNRError"),
@@ -86,12 +89,14 @@ _BOUND = ("Graph", "templates", "load")
 
 __all__ = sorted(_HOMES)
 
+sys.meta_path.insert(0, FormerNames())
+
 
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:
         raise AttributeError(f"module 'dcnr' has no attribute {name!r}")
     if name != "errors":
-        importlib.import_module("dcnr.adapters.node_packages").install()
+        importlib.import_module("dcnr.model.io.node_packages").install()
     if name in _BOUND:
         importlib.import_module("dcnr.roles.graph")
     module, inner = _HOMES[name]

@@ -1,6 +1,6 @@
 """The processes of DCNR, for programs that start them: a short way to what :mod:`dcnr.roles` defines."""
 
-from dcnr.adapters.torch.environment import measure_kernels as measure_kernels
+from dcnr.compute.environment import measure_kernels as measure_kernels
 from dcnr.roles import graph as graph
 from dcnr.roles.orchestrator import run_orchestrator as run_orchestrator
 from dcnr.roles.pnode import PAUSED as PAUSED

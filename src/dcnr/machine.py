@@ -228,7 +228,7 @@ class Close(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compute(Effect):
-    """Run a task (``dcnr.pnode.tasks``, ``dcnr.serving.generation``) on a worker; ends in ``Computed`` or ``ComputeFailed``."""
+    """Run a task (``dcnr.pnode.tasks``, ``dcnr.inference.generation``) on a worker; ends in ``Computed`` or ``ComputeFailed``."""
 
     task: int
     worker: int

@@ -15,17 +15,17 @@ from typing import Any, Protocol
 import numpy as np
 from torch import Tensor, bfloat16
 
-from dcnr.adapters.tables.prepare import column_array
-from dcnr.adapters.torch.backend import from_array
-from dcnr.adapters.torch.library import valid_targets
-from dcnr.adapters.torch.state import VNodeState
-from dcnr.adapters.torch.whole_model import Passed, WholeModel
+from dcnr.compute.backend import from_array
+from dcnr.compute.data_parallel.whole_model import Passed, WholeModel
+from dcnr.compute.library import valid_targets
+from dcnr.compute.state import VNodeState
+from dcnr.data.tables.prepare import column_array
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition
-from dcnr.network.rewrite import TRAINING, as_written, rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, as_written, rewritten
 from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly
 from dcnr.session.columns import applied, choose, reading
 from dcnr.session.dataset import Column, listed
@@ -85,7 +85,7 @@ class Trainer:
     ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analysed network. ``rewrites``
     are applied as for a new session. ``placement`` maps VNodes to hosts. It only decides how kernel groups are joined into
     segments; the bits are the same for every placement. To compare bits with a PNode's, first call
-    :func:`dcnr.adapters.torch.environment.prepare`.
+    :func:`dcnr.compute.environment.prepare`.
     """
 
     def __init__(

@@ -10,8 +10,8 @@ import os
 import sys
 from pathlib import Path
 
-from dcnr.adapters.torch.environment import prepare
-from dcnr.cli.bench import pipelining
+from dcnr.compute.environment import prepare
+from dcnr.devtools.bench import pipelining
 
 
 def main() -> None:

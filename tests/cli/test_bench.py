@@ -17,27 +17,27 @@ from typing import Any
 import pytest
 import torch
 
-from dcnr.adapters import text
-from dcnr.adapters.torch.module import to_torch
-from dcnr.cli.bench import data as bench_data
-from dcnr.cli.bench import data_text as bench_data_text
-from dcnr.cli.bench import finetune as bench_finetune
-from dcnr.cli.bench import gradients as bench_gradients
-from dcnr.cli.bench import head as bench_head
-from dcnr.cli.bench import link as bench_link
-from dcnr.cli.bench import membership as bench_membership
-from dcnr.cli.bench import mirror as bench_mirror
-from dcnr.cli.bench import overhead as bench_overhead
-from dcnr.cli.bench import placement as bench_placement
-from dcnr.cli.bench import segment
-from dcnr.cli.bench import train as bench_train
-from dcnr.cli.bench.stage import stage
-from dcnr.cli.bench.train import Samples, Stage, ask, child, memory, split
+from dcnr.compute.module import to_torch
+from dcnr.data import text
+from dcnr.devtools.bench import data as bench_data
+from dcnr.devtools.bench import data_text as bench_data_text
+from dcnr.devtools.bench import finetune as bench_finetune
+from dcnr.devtools.bench import gradients as bench_gradients
+from dcnr.devtools.bench import head as bench_head
+from dcnr.devtools.bench import link as bench_link
+from dcnr.devtools.bench import membership as bench_membership
+from dcnr.devtools.bench import mirror as bench_mirror
+from dcnr.devtools.bench import overhead as bench_overhead
+from dcnr.devtools.bench import placement as bench_placement
+from dcnr.devtools.bench import segment
+from dcnr.devtools.bench import train as bench_train
+from dcnr.devtools.bench.stage import stage
+from dcnr.devtools.bench.train import Samples, Stage, ask, child, memory, split
 from dcnr.errors import ComputeError, Unavailable, UsageError
-from dcnr.network import templates
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition, canonical_json
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition, canonical_json
+from dcnr.model.network import Network
 from dcnr.session.events import Placed, StepDone
 from tests.sources import ROOT
 
@@ -153,7 +153,7 @@ def test_all_children_get_the_same_request(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_child_that_ends_early_is_an_error() -> None:
-    with child("dcnr.cli.bench.stage", [], 1) as ends, pytest.raises(ComputeError, match="ended early"):
+    with child("dcnr.devtools.bench.stage", [], 1) as ends, pytest.raises(ComputeError, match="ended early"):
         ask([ends], 4, in_flight=1, last=True)
 
 

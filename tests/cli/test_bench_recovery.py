@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli.bench import recovery as bench_recovery
-from dcnr.cli.bench.recovery import (
+from dcnr.cli.main import app
+from dcnr.devtools.bench import recovery as bench_recovery
+from dcnr.devtools.bench.recovery import (
     Following,
     Loss,
     checkpoints,
@@ -20,10 +21,9 @@ from dcnr.cli.bench.recovery import (
     succession,
     withdrawn,
 )
-from dcnr.cli.main import app
 from dcnr.errors import Unavailable
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
-from dcnr.network import templates
+from dcnr.model import templates
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.log import Author, Entry, Kind

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.cli.bench import scale, scale_simulated
+from dcnr.devtools.bench import scale, scale_simulated
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 

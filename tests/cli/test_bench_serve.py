@@ -5,7 +5,7 @@ import importlib.util
 import pytest
 
 import dcnr
-from dcnr.cli.bench import answer_times, answering, serve
+from dcnr.devtools.bench import answer_times, answering, serve
 from dcnr.errors import UsageError
 
 TINY = {

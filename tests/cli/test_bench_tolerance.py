@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.cli.bench import tolerance as bench_tolerance
+from dcnr.devtools.bench import tolerance as bench_tolerance
 
 
 def lines(error: float, tolerance: float) -> list[dict[str, Any]]:

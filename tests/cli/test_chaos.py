@@ -20,8 +20,11 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.connection import up_note
-from dcnr.cli.faults.chaos import show
-from dcnr.cli.faults.chaos_plan import (
+from dcnr.cli.main import app
+from dcnr.client.blocking import Run
+from dcnr.config import LIMITS
+from dcnr.devtools.faults.chaos import show
+from dcnr.devtools.faults.chaos_plan import (
     KINDS,
     LASTING,
     LONG_STOP_S,
@@ -32,11 +35,8 @@ from dcnr.cli.faults.chaos_plan import (
     parse_kinds,
     windows,
 )
-from dcnr.cli.faults.chaos_report import Report, Row
-from dcnr.cli.faults.chaos_run import Hand, hand, read_processes
-from dcnr.cli.main import app
-from dcnr.client.blocking import Run
-from dcnr.config import LIMITS
+from dcnr.devtools.faults.chaos_report import Report, Row
+from dcnr.devtools.faults.chaos_run import Hand, hand, read_processes
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.roles import client as wiring
 from dcnr.runtime.process_start import start_of

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from dcnr.adapters.charters import from_file, open_envelope
 from dcnr.cli import charter as commands
 from dcnr.cli.main import app
+from dcnr.system.charter_files import from_file, open_envelope
 from dcnr.trust.charter import Charters, id_of
 
 FILE = "charter.json"

@@ -9,7 +9,7 @@ import pytest
 
 from dcnr.cli.conversation import Conversation, Wishes
 from dcnr.errors import UsageError
-from tests.http.serving import Model, Network
+from tests.gateway.serving import Model, Network
 
 
 def conversation(model: Model, **wishes) -> Conversation:

@@ -14,7 +14,7 @@ from dcnr.cli.show.progress import progress_bar
 
 ENDLESS = """
 import signal, sys, tempfile, threading
-from dcnr.adapters.text import prepare
+from dcnr.data.text import prepare
 from dcnr.cli.main import main
 
 def train(sample, vocab):
@@ -36,7 +36,7 @@ READING = """
 import atexit, signal, sys, threading
 from pathlib import Path
 import dcnr.client.background
-from dcnr.adapters.text import prepare
+from dcnr.data.text import prepare
 from dcnr.cli.main import main
 
 stopped, ends = threading.Event(), threading.Event()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dcnr.cli.faults.demo_liar import Case
+from dcnr.devtools.faults.demo_liar import Case
 from dcnr.session.events import Corrected, Other
 
 

@@ -12,13 +12,13 @@ from unittest.mock import MagicMock
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli.faults.screen import PNodeRow, Screen, summarise
-from dcnr.cli.faults.story import Facts
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.description import Meter, Teller
 from dcnr.client.validation import Validation
+from dcnr.devtools.faults.screen import PNodeRow, Screen, summarise
+from dcnr.devtools.faults.story import Facts
 from dcnr.ids import SessionId
 from dcnr.protocol.messages import NodeInfo
 from dcnr.session.events import (

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.adapters.files import HomeFolder
-from dcnr.adapters.store.opening import open_store
 from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
     CLOCKS_APART_MOST_S,
@@ -27,6 +25,8 @@ from dcnr.cli.parsing import parse_listen, parse_size
 from dcnr.errors import UsageError
 from dcnr.ids import Incarnation, PeerId
 from dcnr.protocol.messages import CannotReach, Capabilities, Descriptor, NodeInfo
+from dcnr.store.opening import open_store
+from dcnr.system.files import HomeFolder
 
 
 @pytest.fixture(autouse=True)

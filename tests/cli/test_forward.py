@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.adapters.tables.numpy_files import read_arrays
 from dcnr.cli.forward import write_csv, write_npz
 from dcnr.cli.main import app
+from dcnr.data.tables.numpy_files import read_arrays
 
 
 def test_any_name_is_written_and_read_back(tmp_path: Path) -> None:

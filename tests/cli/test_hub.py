@@ -8,10 +8,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from dcnr.adapters.huggingface import hub
 from dcnr.cli.hub import fitting, with_hub
 from dcnr.errors import Unavailable, UnknownName
-from dcnr.network.templates import gpt
+from dcnr.huggingface import hub
+from dcnr.model.templates import gpt
 from dcnr.session.recipe import FEATURES
 from tests.cli.test_nodes import node
 

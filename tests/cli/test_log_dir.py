@@ -14,7 +14,6 @@ from typing import Any, cast
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.adapters.tensorboard import EventFile
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow_or_detach
 from dcnr.cli.show.log_dir import SessionLog
@@ -32,7 +31,8 @@ from dcnr.session.events import (
     Stopped,
     VNodeMoved,
 )
-from tests.adapters.event_files import points
+from dcnr.system.tensorboard import EventFile
+from tests.system.event_files import points
 
 
 def step(number: int) -> StepDone:

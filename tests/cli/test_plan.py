@@ -20,10 +20,10 @@ from dcnr.client.description import plain_reasons
 from dcnr.errors import Refused, UnknownName
 from dcnr.ids import DatasetId, Epoch, Incarnation, LogIndex, PeerId, VNodeId
 from dcnr.membership.community import NO_COMMUNITY
-from dcnr.network.analysis import analyse
-from dcnr.network.compatibility import catalogue_digest, offered
-from dcnr.network.rewrite import TRAINING
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.compatibility import catalogue_digest, offered
+from dcnr.model.rewrite import TRAINING
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol.messages import Capabilities, Location
@@ -34,7 +34,7 @@ from dcnr.session.record import Record
 from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 from tests.client.fake import info, session_record
-from tests.network.test_rewrite import graph as heads
+from tests.model.test_rewrite import graph as heads
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 PNODES = """

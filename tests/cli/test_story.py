@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from dcnr.cli.faults import story
-from dcnr.cli.faults.story import POLL_INTERVAL_S, Story, Work
+from dcnr.devtools.faults import story
+from dcnr.devtools.faults.story import POLL_INTERVAL_S, Story, Work
 from dcnr.errors import Unreachable
 
 

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from dcnr.adapters.charters import open_envelope, seal
 from dcnr.cli import trust
 from dcnr.cli.identity import open_identity
 from dcnr.cli.main import app
@@ -22,11 +21,12 @@ from dcnr.membership.identity import is_signed
 from dcnr.protocol import messages as m
 from dcnr.roles.process import client_key
 from dcnr.runtime.keys import PrivateKey, verify
+from dcnr.system.charter_files import open_envelope, seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, Certificates, read_certificate
 from dcnr.trust.verdict import GONE, NOBODY, UNTRUSTED
 from tests.cli.test_nodes import node
-from tests.grpc.community import CHARTER, GOVERNOR
+from tests.transport.community import CHARTER, GOVERNOR
 
 PNODE, OTHER, INVITE = "1234" + "a" * 36, "1235" + "b" * 36, "c" * 12
 BEN = PrivateKey(bytes([21]) * 32).key.hex()

@@ -343,7 +343,7 @@ def test_debug_gives_the_traceback() -> None:
 
 
 def test_templates_are_network_files() -> None:
-    from dcnr.adapters.yaml_network import load_network
+    from dcnr.model.io.yaml_file import load_network
 
     gpt = dcnr("model", "template", "gpt", "--preset", "demo", "--layers", "2")
     assert gpt.exit_code == 0

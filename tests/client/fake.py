@@ -12,7 +12,7 @@ from dcnr.client.ports import Progress, Reading, Toolkit
 from dcnr.config import Limits
 from dcnr.errors import NotFound, NotInThisVersion, Unreachable
 from dcnr.ids import DatasetId, Epoch, NetworkId, SessionId
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, EventRecord, FollowReplicas, GetStatus, Message, RowsRef, SessionInfo
 from dcnr.session.events import SessionEvent
 from tests.records import RECORD
@@ -123,9 +123,9 @@ class FakeNetwork:
         raise NotImplementedError
 
     def toolkit(self) -> Toolkit:
-        from dcnr.adapters.tables.rows import read_rows
-        from dcnr.adapters.text import load_tokenizer, prepare_text
-        from dcnr.adapters.yaml_network import load_network
+        from dcnr.data.tables.rows import read_rows
+        from dcnr.data.text import load_tokenizer, prepare_text
+        from dcnr.model.io.yaml_file import load_network
 
         def prepare(source: Any, reading: Reading, progress: Progress) -> Any:
             return prepare_text(

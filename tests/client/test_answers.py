@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from dcnr.client.answers import Answers, Piece
 from dcnr.client.connect import AsyncClient
+from dcnr.client.inference import Answers, Piece
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import gpt
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.trust.answers import AnswerReceipt
+from dcnr.trust.responses import AnswerReceipt
 from tests.client.fake import FakeNetwork
 
 QUICK = Limits(redial_first_s=0.0, redial_most_s=0.2, answer_silence_s=0.2, client_patience_s=1.0, serving_retry_s=0.2)

@@ -27,9 +27,9 @@ from dcnr.errors import (
     UsageError,
 )
 from dcnr.ids import DatasetId, Incarnation, NetworkId, PeerId, SessionId
-from dcnr.network import templates
-from dcnr.network.builder import Graph
-from dcnr.network.graph import canonical_json
+from dcnr.model import templates
+from dcnr.model.builder import Graph
+from dcnr.model.graph import canonical_json
 from dcnr.protocol.messages import (
     CreateNetwork,
     CreateSession,
@@ -202,7 +202,7 @@ def test_data_that_is_nothing_is_refused_with_its_name() -> None:
 
 
 def test_a_network_may_be_a_file_or_a_name(tmp_path: Path) -> None:
-    from dcnr.adapters.yaml_network import dump_network
+    from dcnr.model.io.yaml_file import dump_network
 
     file = tmp_path / "gpt.yaml"
     file.write_text(dump_network(GPT.definition()))
@@ -227,7 +227,7 @@ class TestText:
     """Generation finds the session, its tokenizer, and gives whole characters."""
 
     def network(self, tmp_path: Path, reply: str, tokenizer: str = "bpe:256") -> FakeNetwork:
-        from dcnr.adapters.text import load_tokenizer
+        from dcnr.data.text import load_tokenizer
 
         text = tmp_path / "book.txt"
         text.write_text("naïve café, naïve café\n" * 200)
@@ -271,7 +271,7 @@ class TestText:
 
     def test_a_special_token_in_a_prompt_is_text(self, tmp_path: Path) -> None:
         """What the tokenizer's file reserves comes from nobody's words; and so it is when the dataset is gone."""
-        from dcnr.adapters.text import train_tokenizer
+        from dcnr.data.text import train_tokenizer
 
         document = json.loads(train_tokenizer(["naïve café"], 256).to_json())
         document["added_tokens"] = [

@@ -15,7 +15,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.forward import Batches, Outputs
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import InvalidData, NoCapacity, ProtocolError, UsageError
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Forward, Forwarded, Message
 from tests.client.fake import FakeNetwork
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.text import byte_tokenizer
 from dcnr.client.connect import AsyncClient
+from dcnr.data.text import byte_tokenizer
 from dcnr.errors import NotFound, Refused, UnknownName, UsageError
 from dcnr.ids import SessionId, Sha256, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import gpt, mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import gpt, mlp
 from dcnr.protocol import messages as m
 from dcnr.session.record import Source
 from dcnr.session.release import Release

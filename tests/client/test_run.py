@@ -19,9 +19,9 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.validation import Validation
 from dcnr.errors import NotFound, SessionFailed, Unreachable
 from dcnr.ids import Instance, SessionId, Sha256, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import Definition, canonical_json, network_id
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import Definition, canonical_json, network_id
 from dcnr.protocol.messages import (
     CommitInfo,
     Controlled,

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.adapters import text
-from dcnr.adapters.tables.files import read_table, read_tables
-from dcnr.adapters.tables.prepare import prepare_columns
-from dcnr.adapters.tables.series import TableOptions
 from dcnr.client.ports import DataSource, Prepared, Reading
+from dcnr.data import text
+from dcnr.data.tables.files import read_table, read_tables
+from dcnr.data.tables.prepare import prepare_columns
+from dcnr.data.tables.series import TableOptions
 from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT
 from dcnr.session.dataset import Manifest, shard_key

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.adapters.tables.files import READERS
 from dcnr.client.ports import Reading
+from dcnr.data.tables.files import READERS
 from dcnr.dataservice.file_kinds import common_kind, is_data, is_table, kind_of
 from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT

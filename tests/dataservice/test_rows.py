@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.adapters.tables.rows import names_in, read_rows
+from dcnr.data.tables.rows import names_in, read_rows
 from dcnr.errors import InvalidData, UsageError
 
 LABELS = {"color": ("blue", "green", "red"), "grade": ("1", "2", "3")}

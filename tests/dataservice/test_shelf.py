@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.adapters.files import HomeFolder
 from dcnr.config import Limits
 from dcnr.dataservice.shelf import Shelf, WithholdingShelf
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.session.log import object_key
+from dcnr.system.files import HomeFolder
 
 SESSION, OTHER = SessionId("s" * 32), SessionId("t" * 32)
 DATA = bytes(range(256)) * 3

@@ -11,11 +11,11 @@ import json
 import sys
 from dataclasses import replace
 
-from dcnr.adapters.grpc.reach import Reach
-from dcnr.adapters.port_mapping import PortMapper
 from dcnr.config import LIMITS
 from dcnr.membership.reachability import Verdict
-from tests.grpc.peers import Peer
+from dcnr.transport.grpc.reach import Reach
+from dcnr.transport.port_mapping import PortMapper
+from tests.transport.peers import Peer
 
 
 def tell(**facts: object) -> None:

@@ -9,7 +9,7 @@ import sys
 from select import select
 
 import dcnr
-from dcnr.adapters.torch.environment import prepare
+from dcnr.compute.environment import prepare
 from dcnr.membership.invite import Invite
 from dcnr.session.events import CheckpointCommitted, RecoveryPhase, StepDone
 from dcnr.session.record import Record

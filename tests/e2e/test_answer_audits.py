@@ -19,7 +19,7 @@ from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.answers import ANSWER, AnswerReceipt
+from dcnr.trust.responses import ANSWER, AnswerReceipt
 from tests.e2e.test_answers import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 import dcnr
-from dcnr.client.answers import Answers
 from dcnr.client.blocking import Client, Run
+from dcnr.client.inference import Answers
 from dcnr.config import LIMITS
-from dcnr.network.analysis import analyse
-from dcnr.network.rewrite import SERVING, rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.inference_memory import memory
+from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.protocol.messages import Sampling
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.serving.memory import memory
 from dcnr.session.events import StepDone
 from tests.e2e.test_releases import Half
 

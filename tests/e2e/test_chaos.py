@@ -17,8 +17,8 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
-from dcnr.cli.faults.chaos_plan import faults
 from dcnr.cli.main import app
+from dcnr.devtools.faults.chaos_plan import faults
 from dcnr.oracle import Trainer
 from dcnr.session.events import CheckpointCommitted, StepDone
 from dcnr.session.record import Record

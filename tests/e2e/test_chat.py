@@ -17,9 +17,9 @@ import pytest
 from typer.testing import CliRunner, Result
 
 import dcnr
-from dcnr.adapters.huggingface import read_pretrained
 from dcnr.cli.chat import DEFAULT
 from dcnr.cli.main import app
+from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_qwen3
 from tests.waiting import until

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 import dcnr
+from tests.compute.test_environment import portable_machine
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_misbehaving import ROOM, found_community, processes
-from tests.torch.test_environment import portable_machine
 
 __all__ = ["processes"]
 

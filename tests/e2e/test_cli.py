@@ -21,7 +21,7 @@ from typer.testing import CliRunner, Result
 from dcnr.cli.main import app
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
 from dcnr.runtime.terminal import strip_controls
-from tests.adapters.event_files import points
+from tests.system.event_files import points
 
 STEPS = 12
 TRAIN = ["--batch-size", "4", "--microbatches", "2", "--checkpoint-every", "4"]

@@ -14,8 +14,6 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
-from dcnr.adapters.charters import seal, to_file
-from dcnr.adapters.files import HomeFolder, community_of
 from dcnr.cli.main import app
 from dcnr.errors import Refused
 from dcnr.membership.discovery import REMEMBERED
@@ -25,6 +23,8 @@ from dcnr.roles.process import client_key, joined_home
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import Child
 from dcnr.session.record import Record
+from dcnr.system.charter_files import seal, to_file
+from dcnr.system.files import HomeFolder, community_of
 from dcnr.trust.charter import Charter
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until

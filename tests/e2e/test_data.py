@@ -13,11 +13,11 @@ import pytest
 from typer.testing import CliRunner, Result
 
 import dcnr
-from dcnr.adapters.text import load_tokenizer
-from dcnr.adapters.yaml_network import dump_network
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client
+from dcnr.data.text import load_tokenizer
 from dcnr.errors import InvalidData, UsageError
+from dcnr.model.io.yaml_file import dump_network
 from dcnr.oracle import Trainer
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.supervisor import LocalNetwork

@@ -15,9 +15,9 @@ import dcnr
 from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.client.blocking import Client, Run
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import METRICS
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import MetricSpec, canonical_json, json_bytes
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import MetricSpec, canonical_json, json_bytes
+from dcnr.model.network import METRICS
 from dcnr.oracle import Trainer
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Other, PNodeLost, RecoveryPhase, StepDone, Stopped

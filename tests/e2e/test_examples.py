@@ -18,7 +18,7 @@ import pytest
 
 import dcnr
 from dcnr.client.blocking import Client
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
 from dcnr.oracle import Trainer
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.runtime.supervisor import LocalNetwork

@@ -15,9 +15,9 @@ from safetensors import safe_open
 from typer.testing import CliRunner, Result
 
 import dcnr
-from dcnr.adapters.huggingface import read_pretrained
 from dcnr.cli.main import app
-from dcnr.client.watching.runs import WatchedRun
+from dcnr.client.dashboard.runs import WatchedRun
+from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
 from tests.hub_server import Hub

@@ -13,10 +13,10 @@ import aiohttp
 import pytest
 
 import dcnr
+from tests.dashboard.browser import browser, shows
+from tests.dashboard.crowd import status
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes
-from tests.page.browser import browser, shows
-from tests.page.crowd import status
 
 __all__ = ["processes"]
 

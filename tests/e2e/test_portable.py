@@ -10,8 +10,8 @@ import dcnr
 from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Finished, Placed, Waiting
+from tests.compute.test_environment import portable_machine
 from tests.e2e.test_exact import small_gpt, text_like_columns
-from tests.torch.test_environment import portable_machine
 
 
 @portable_machine

@@ -13,9 +13,9 @@ import pytest
 import dcnr
 from dcnr.cli.processes.recomputing import collect, recompute
 from dcnr.ids import VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition
-from dcnr.network.rewrite import TRAINING, as_written, rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.rewrite import TRAINING, as_written, rewritten
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session import state_format
 from dcnr.session.events import PNodeLost

@@ -18,7 +18,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone, Suspended
-from tests.remote.web_server import WebServer, web_server
+from tests.data.remote.web_server import WebServer, web_server
 
 RNG = np.random.default_rng(0)
 X = RNG.normal(size=(300, 8)).astype(np.float32)

@@ -10,7 +10,7 @@ import pytest
 import torch
 
 import dcnr
-from dcnr.adapters.text import load_tokenizer
+from dcnr.data.text import load_tokenizer
 from dcnr.oracle import Trainer
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.supervisor import LocalNetwork

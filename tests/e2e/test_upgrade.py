@@ -106,13 +106,17 @@ def test_pnodes_of_version_0_2_have_the_same_serving_classes(tmp_path: Path) -> 
     with tarfile.open(SOURCES["20ec03c"]) as archive:
         archive.extractall(tmp_path, filter="data")
     program = (
-        "from dcnr.adapters.torch.serving import serving_class as module\n"
+        "import importlib, sys\n"
+        "module = importlib.import_module(sys.argv[1])\n"
         "print(module.__file__)\n"
         "print([module.find_kernels(precision).serving_class for precision in module.PRECISIONS])"
     )
     (old_file, old), (new_file, new) = (
-        subprocess.check_output([sys.executable, "-c", program], env=os.environ | path, text=True).splitlines()
-        for path in ({"PYTHONPATH": str(tmp_path / "src")}, {})
+        subprocess.check_output([sys.executable, "-c", program, name], env=os.environ | path, text=True).splitlines()
+        for name, path in (
+            ("dcnr.adapters.torch.serving.serving_class", {"PYTHONPATH": str(tmp_path / "src")}),
+            ("dcnr.inference.serving_class", {}),
+        )
     )
     assert old_file != new_file
     assert old == new

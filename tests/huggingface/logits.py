@@ -3,9 +3,9 @@
 import numpy as np
 import torch
 
-from dcnr.adapters.torch.program import SegmentProgram
-from dcnr.network.analysis import analyse
-from dcnr.network.rewrite import SERVING, rewritten
+from dcnr.compute.segment_program import SegmentProgram
+from dcnr.model.analysis import analyse
+from dcnr.model.rewrite import SERVING, rewritten
 from tests.huggingface.objects import tensors_of
 
 

@@ -5,7 +5,7 @@ import json
 import numpy as np
 from safetensors.numpy import save
 
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
 
 _DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
 

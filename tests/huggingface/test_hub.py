@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from huggingface_hub import constants, hf_hub_download
 
-from dcnr.adapters.huggingface import hub as downloads
 from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownName, UsageError
+from dcnr.huggingface import hub as downloads
 from tests import hub_server
 from tests.hub_server import COMMIT, Hub
 

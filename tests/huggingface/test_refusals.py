@@ -8,11 +8,11 @@ import tokenizers
 from safetensors.numpy import load_file, save_file
 
 import dcnr
-from dcnr.adapters.huggingface import read_definition, read_pretrained, write_pretrained
 from dcnr.dataservice.file_kinds import POINTER
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
-from dcnr.network import templates
-from dcnr.network.builder import Graph
+from dcnr.huggingface import read_definition, read_pretrained, write_pretrained
+from dcnr.model import templates
+from dcnr.model.builder import Graph
 from tests.huggingface.objects import random_weights
 
 TOKENS = 50

@@ -10,10 +10,10 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
-from dcnr.adapters.huggingface import read_pretrained, write_pretrained
-from dcnr.adapters.text import load_tokenizer, prepare_text, train_tokenizer
 from dcnr.cli.main import app
+from dcnr.data.text import load_tokenizer, prepare_text, train_tokenizer
 from dcnr.errors import InvalidData
+from dcnr.huggingface import read_pretrained, write_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.dataset import Manifest, shard_key
 from tests.huggingface.objects import random_weights

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 import tokenizers
 
-from dcnr.adapters.huggingface import read_pretrained, write_pretrained
 from dcnr.errors import InvalidData
-from dcnr.network import templates
-from dcnr.network.builder import Graph
+from dcnr.huggingface import read_pretrained, write_pretrained
+from dcnr.model import templates
+from dcnr.model.builder import Graph
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Constant, Recipe
 from tests.huggingface.logits import logits

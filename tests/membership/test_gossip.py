@@ -9,6 +9,7 @@ from typing import TypeVar
 import pytest
 
 from dcnr.config import LIMITS
+from dcnr.devtools.sim.membership import Listed, founded
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Emit, Instant, LinkDown, LinkUp, Received, Send
 from dcnr.membership.community import Community
@@ -17,7 +18,6 @@ from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.sim.membership import Listed, founded
 
 START = Instant(1000.0)
 ROUND_S = LIMITS.gossip_interval_s

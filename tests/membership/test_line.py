@@ -11,7 +11,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.membership.line import Line, Pieces
+from dcnr.membership.connection import Line, Pieces
 
 LIMITS = Limits()
 

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.config import LIMITS
+from dcnr.devtools.sim.membership import CheapKey, founded, verify_cheaply
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.membership.identity import RECORD, PeerRecord, sign
 from dcnr.membership.view import Known, View, network_of, place_of
 from dcnr.protocol import messages as m
-from dcnr.sim.membership import CheapKey, founded, verify_cheaply
 
 KEY = CheapKey(b"")
 COMMUNITY = founded([KEY], verify_cheaply)

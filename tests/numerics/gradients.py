@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import safetensors.numpy
 
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Recipe
 from tests.numerics.networks import Columns

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.graph import ConfigValue, CostSpec, Definition, Edge, InputSpec, Node, OutputSpec
+from dcnr.model.graph import ConfigValue, CostSpec, Definition, Edge, InputSpec, Node, OutputSpec
+from dcnr.model.network import Network
 
 Columns = dict[str, np.ndarray[Any, Any]]
 

@@ -6,7 +6,7 @@ import pytest
 import torch
 from torch.nn import functional
 
-from dcnr.network.builder import Graph
+from dcnr.model.builder import Graph
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, AdamW, Constant, Recipe
 from dcnr.session.rows import microbatch_rows

@@ -13,18 +13,18 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.adapters.torch.numeric_class import measure
-from dcnr.adapters.torch.state import VNodeState
 from dcnr.cli.main import app
 from dcnr.cli.processes.evidence_child import Rerun
+from dcnr.compute.numeric_class import measure
+from dcnr.compute.state import VNodeState
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import AUDIT, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.membership.identity import peer_of, sign
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import canonical_json
+from dcnr.model.network import Network
+from dcnr.model.templates import mlp
 from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Extension

@@ -10,7 +10,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from dcnr.network.graph import ConfigValue
+from dcnr.model.graph import ConfigValue
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Adam, AdamW, Constant, Cosine, Muon, Optimizer, Recipe
 from dcnr.session.rows import microbatch_rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Recipe
 from tests.numerics.gradients import first_step

@@ -11,7 +11,7 @@ import pytest
 
 from dcnr.errors import ComputeError, InvalidData, UsageError
 from dcnr.ids import VNodeId
-from dcnr.network.builder import Graph
+from dcnr.model.builder import Graph
 from dcnr.oracle import Trainer
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.session.recipe import Adam, AdamW, Recipe

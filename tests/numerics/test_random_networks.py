@@ -11,11 +11,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph, Symbol
-from dcnr.network.graph import ConfigValue, Definition
-from dcnr.network.types import CATALOGUE
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph, Symbol
+from dcnr.model.graph import ConfigValue, Definition
+from dcnr.model.network import Network
+from dcnr.model.types import CATALOGUE
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import Optimizer, Recipe
 from tests.numerics.networks import with_config

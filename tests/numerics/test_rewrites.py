@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 import torch
 
-from dcnr.adapters.torch.module import to_torch
+from dcnr.compute.module import to_torch
 from dcnr.oracle import Trainer
 from dcnr.session.recipe import SGD, Adam, AdamW, Muon, Optimizer, Recipe
-from tests.network.test_rewrite import graph
+from tests.model.test_rewrite import graph
 from tests.numerics.networks import placements, token_rows
 
 ROWS = token_rows(vocab=11, context=6, ignored=0.2)

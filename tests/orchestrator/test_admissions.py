@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.charters import seal
 from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Emit, Exit, Instant, Respond
@@ -19,9 +18,10 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
 from dcnr.session.log import Author
+from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
-from tests.grpc.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 from tests.orchestrator.shelf import Shelf
+from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 ADDRESSES = ("example.org:50050",)
 

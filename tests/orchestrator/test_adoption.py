@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from dcnr.ids import Epoch, Instance, PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.session.adoption import Adoption, Standing, standing, untouched
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m

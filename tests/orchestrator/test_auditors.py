@@ -13,7 +13,7 @@ from dcnr.flow import Flows
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import Auditors, Wanted
-from dcnr.orchestrator.audit.verdicts import Verdicts
+from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.trust.draws import Draw
 from dcnr.trust.verdict import Outcome
 from tests.orchestrator.test_trouble import new_effects

@@ -9,9 +9,9 @@ import pytest
 from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList, StoreListed
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.beats import PREFIX, ROUNDS, Beats, beat_key
+from dcnr.orchestrator.ownership.leases import PREFIX, ROUNDS, Beats, beat_key
 from dcnr.session.log import Author
 
 LIMITS = Limits(lease_s=3.0)

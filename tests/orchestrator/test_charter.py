@@ -5,21 +5,21 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dcnr.adapters.charters import seal
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json, json_bytes
-from dcnr.network.templates import mlp
+from dcnr.devtools.sim.process import Start
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.community.admissions import charter_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Start
+from dcnr.system.charter_files import seal
 from dcnr.trust.charter import Charter, id_of
-from tests.grpc.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
+from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 
 class Community(Stage):

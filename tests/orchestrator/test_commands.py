@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
 from dcnr.protocol import messages as m
-from dcnr.sim.process import Process
 from tests.orchestrator.test_succession import a_stage, ask, kinds, session_of
 from tests.scenarios.stage import Stage
 

@@ -9,9 +9,9 @@ import pytest
 
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
 from dcnr.machine import Instant
-from dcnr.orchestrator.contributing.shares import Pace, Quota, hand_out
-from dcnr.orchestrator.contributing.versions import Versions
-from dcnr.orchestrator.contributing.work import Order, StepWork
+from dcnr.orchestrator.data_parallel.assignment import Order, StepWork
+from dcnr.orchestrator.data_parallel.load_balancing import Pace, Quota, hand_out
+from dcnr.orchestrator.data_parallel.weight_versions import Versions
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches, ranges
 

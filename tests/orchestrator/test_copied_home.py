@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
 from dcnr.errors import OldStart
 from dcnr.ids import Incarnation
 from dcnr.machine import Effect, Emit
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import numpy as np
 
-from dcnr.adapters.tables.prepare import prepare_columns
-from dcnr.adapters.text import prepare_text
+from dcnr.data.tables.prepare import prepare_columns
+from dcnr.data.text import prepare_text
 from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.machine import Effect, StoreCreate
-from dcnr.network import templates
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import json_bytes
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import Manifest, manifest_key, tokenizer_key
 from dcnr.session.recipe import Recipe

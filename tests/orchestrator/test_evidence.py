@@ -10,8 +10,8 @@ from dcnr.config import LIMITS
 from dcnr.ids import Incarnation, Instance, SessionId, Sha256
 from dcnr.machine import Effect, Instant, StoreChecked, StoreCopy
 from dcnr.membership.identity import peer_of, sign
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.evidence import Accusation, Archive
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.frames import Direction
@@ -21,9 +21,9 @@ from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
 from dcnr.trust.receipts import RECEIPT, Account
 from dcnr.trust.verdict import Outcome
-from tests.grpc.community import ORCHESTRATOR, community
 from tests.orchestrator.shelf import Shelf
 from tests.records import RECORD as SMALL
+from tests.transport.community import ORCHESTRATOR, community
 
 ACCUSED, AUDITOR = PrivateKey(b"a" * 32), PrivateKey(b"b" * 32)
 AUDIT = SessionId("audit-1")

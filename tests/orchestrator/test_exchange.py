@@ -11,9 +11,9 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
-from dcnr.orchestrator.contributing.adding import Adding
-from dcnr.orchestrator.contributing.orders import Orders, Patience
-from dcnr.orchestrator.contributing.passing import Passing
+from dcnr.orchestrator.data_parallel.broadcast import Passing
+from dcnr.orchestrator.data_parallel.reduction import Adding
+from dcnr.orchestrator.data_parallel.transfers import Orders, Patience
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import joined
 

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.config import LIMITS
+from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Received
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import Shard, Split
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.scenarios.stage import Stage
 
 ROUND_S = LIMITS.home_report_s + LIMITS.home_scan_s + 2

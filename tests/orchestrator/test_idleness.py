@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.problem import Candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.pnodes import PNodes

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.charters import open_envelope
 from dcnr.config import LIMITS
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId
 from dcnr.machine import Emit, Instant, StoreCreate, StoreFailed, StoreGet, StoreList
@@ -18,10 +17,11 @@ from dcnr.orchestrator.community.ledger import StoredLedger, entry_key, open_ent
 from dcnr.orchestrator.effects import Effects
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Author
+from dcnr.system.charter_files import open_envelope
 from dcnr.trust.charter import Charters
 from dcnr.trust.ledger import Entry, Ledger, Work
-from tests.grpc.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 from tests.orchestrator.shelf import Shelf
+from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
 LIMITS_HERE = replace(LIMITS, ledger_state_every=5)
 A, B = PeerId("a" * 40), PeerId("b" * 40)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.session.owner import Owner
@@ -16,7 +17,6 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.session.checkpoint import Manifest
 from dcnr.session.log import Entry, manifest_key
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.scenarios.stage import Stage
 
 OFTEN = Limits(mark_least_s=0.02, mark_cost_factor=0.0, mark_retry_s=1.0)

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.process import Process
 from dcnr.ids import PeerId
 from dcnr.machine import Pause
-from dcnr.network.builder import Graph
+from dcnr.model.builder import Graph
 from dcnr.protocol import messages as m
 from dcnr.session.log import Base, Entry
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.orchestrator.test_marks import (
     ENDLESS,
     OFTEN,

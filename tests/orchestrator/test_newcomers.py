@@ -7,8 +7,8 @@ import pytest
 
 from dcnr.ids import Instance, SessionId
 from dcnr.trust.ledger import Entry, Work
-from tests.grpc.community import CHARTER
 from tests.orchestrator.test_charter import Community
+from tests.transport.community import CHARTER
 
 
 @pytest.mark.parametrize(("percent", "starts"), [(0, False), (400, True)])

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.charters import seal
 from dcnr.membership.identity import sign
 from dcnr.orchestrator.community.admissions import charter_key, invite_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
+from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, Certificate
-from tests.grpc.community import CHARTER, GOVERNOR
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_orchestrator import asked
+from tests.transport.community import CHARTER, GOVERNOR
 
 ANN, BEN = (PrivateKey(bytes([n]) * 32) for n in (20, 21))
 INVITE = "0123456789ab"

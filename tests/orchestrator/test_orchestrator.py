@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.run import dataset
 from dcnr.ids import Incarnation, Instance, PeerId, VNodeId
 from dcnr.machine import LinkUp, Received
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json, json_bytes
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.templates import mlp
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import manifest_key
 from dcnr.session.recipe import Recipe
-from dcnr.sim.run import dataset
 from tests.scenarios.stage import Stage
 
 STRANGER = VNodeId("stranger")

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.run import dataset
 from dcnr.ids import SessionId, Sha256
-from dcnr.network.compatibility import catalogue_digest
+from dcnr.model.compatibility import catalogue_digest
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, manifest_key
 from dcnr.session.origin import Origin, OriginFile
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
-from dcnr.sim.run import dataset
 from tests.scenarios.stage import Stage, halves
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.orchestrator.steps.pace import Pace
+from dcnr.orchestrator.steps.save_interval import Pace
 from dcnr.session.log import Entry
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage

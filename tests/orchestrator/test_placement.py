@@ -11,11 +11,11 @@ from itertools import product
 import pytest
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.memory import edge_bytes, memory, unit_cost
-from dcnr.network.templates import gpt, mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.memory import edge_bytes, memory, unit_cost
+from dcnr.model.network import Network
+from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.placement import cost, search
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem

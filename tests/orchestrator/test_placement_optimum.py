@@ -12,10 +12,10 @@ from statistics import median
 
 import numpy as np
 
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph, Symbol
-from dcnr.network.memory import edge_bytes, unit_cost
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph, Symbol
+from dcnr.model.memory import edge_bytes, unit_cost
+from dcnr.model.network import Network
 from dcnr.orchestrator.placement.cost import BACKWARD_WORK, CUT, CUTS_MOST, FRAME_S, KERNEL_SHARE
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, Placement, Problem
 from dcnr.orchestrator.placement.search import STAY_FACTOR, solve

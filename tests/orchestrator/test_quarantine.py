@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
 from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.audit import Wrong
 from dcnr.orchestrator.audit.corrections import Corrections
+from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.sim.process import Process
 from dcnr.trust.ledger import Work
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_marks import owner_at

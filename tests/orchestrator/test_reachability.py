@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 

@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Instance, PeerId, SessionId
-from dcnr.orchestrator.audit.recomputing import Recomputation
+from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.protocol import messages as m
 from dcnr.trust.verdict import Outcome
 

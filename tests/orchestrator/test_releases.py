@@ -8,12 +8,16 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim import community
+from dcnr.devtools.sim.process import Start
+from dcnr.devtools.sim.releases import _added, a_release, stored, weights
+from dcnr.devtools.sim.run import dataset
 from dcnr.membership.community import Community
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json, json_bytes
-from dcnr.network.rewrite import TRAINING, rewritten
-from dcnr.network.templates import gpt, mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt, mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.requests.releases import StoredReleases
@@ -21,10 +25,6 @@ from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import FEATURES, RELEASES, Recipe
 from dcnr.session.release import CURRENT, WEIGHTS, Release, Releases, description_key, weights_key
-from dcnr.sim import community
-from dcnr.sim.process import Start
-from dcnr.sim.releases import _added, a_release, stored, weights
-from dcnr.sim.run import dataset
 from dcnr.trust.charter import read_charter
 from tests.scenarios.stage import Stage
 

@@ -13,36 +13,36 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.releases import a_release
 from dcnr.errors import DCNRError, UnknownName
 from dcnr.ids import Incarnation, Instance, PeerId, Sha256
 from dcnr.machine import Emit, Instant, Respond, Send
 from dcnr.membership.community import Community
 from dcnr.membership.liveness import Pulse
 from dcnr.membership.roster import Node
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.rewrite import TRAINING, rewritten
-from dcnr.network.templates import gpt
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.inference_memory import memory
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import Draws
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.replicas import Weights
 from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.serving.models import ServedModels
-from dcnr.orchestrator.serving.replicas import Weights
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.serving.memory import memory
 from dcnr.session.checkpoint import Manifest, StoredState
 from dcnr.session.log import Author, Fold
 from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.release import weights_key
-from dcnr.sim.releases import a_release
-from tests.grpc.community import community
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
 from tests.scenarios.stage import Stage
+from tests.transport.community import community
 
 LIMITS = Limits(heartbeat_interval_s=2.0)
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())

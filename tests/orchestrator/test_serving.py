@@ -15,14 +15,14 @@ from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VN
 from dcnr.machine import Compute, Computed, Handle, Instant, Plan, Planned, Release, Respond, Send, TensorRef
 from dcnr.membership.liveness import Pulse
 from dcnr.membership.roster import Node
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import Draws
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.serving import ATTEMPTS, Read, Serving
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.search import solve
-from dcnr.orchestrator.serving.serving import ATTEMPTS, Read, Serving
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import MetricSpec
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import MetricSpec
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol.messages import SegmentTime
 from dcnr.session.recipe import Recipe, grad_scale, root_mean_square, step_loss

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from dcnr.config import LIMITS, Limits
+from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId
 from dcnr.machine import Effect, Received, StoreGet
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, record_key
 from dcnr.session.recipe import Recipe
-from dcnr.sim.process import Process
 from tests.scenarios.stage import Stage
 
 LEASE_S, PAUSE_S = Limits().lease_s, Limits().lease_s / 3

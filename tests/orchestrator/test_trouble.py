@@ -13,15 +13,15 @@ from dcnr.config import Limits
 from dcnr.flow import Flows
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.machine import Instant, ObjectRefused, Plan, Planned, StoreSpace
-from dcnr.network.analysis import analyse
-from dcnr.network.rewrite import TRAINING, rewritten
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.pnode.kinds import MISLABELLED
+from dcnr.pnode.audit.misbehaviors import MISLABELLED
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry

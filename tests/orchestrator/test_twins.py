@@ -3,9 +3,9 @@
 from dataclasses import replace
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
-from dcnr.orchestrator.audit.twins import paired
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
+from dcnr.orchestrator.audit.pipeline.twins import paired
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.session.recipe import Recipe

@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.network import templates
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.rewrite import TRAINING, rewritten
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.placement import cost, search
 from dcnr.orchestrator.placement.problem import Placement
 from dcnr.orchestrator.placement.search import solve

@@ -26,9 +26,9 @@ from dcnr.machine import (
 )
 from dcnr.membership.community import Community
 from dcnr.membership.gossip import Presence
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.templates import mlp
 from dcnr.pnode import tasks
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m

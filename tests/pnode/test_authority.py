@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dcnr.adapters.charters import seal
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, SessionId
 from dcnr.machine import Admit, Emit, Persist, Persisted
 from dcnr.membership.community import ENTRY
@@ -12,10 +11,11 @@ from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
 from dcnr.session.log import Author, Entry, Kind
+from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
-from tests.grpc.community import CHARTER, GOVERNOR, community
-from tests.grpc.community import ORCHESTRATOR as KEY
 from tests.pnode.lab import NETWORK, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
+from tests.transport.community import CHARTER, GOVERNOR, community
+from tests.transport.community import ORCHESTRATOR as KEY
 
 
 def acquired(epoch: int, key: PrivateKey = KEY, session: SessionId = SESSION) -> tuple[m.Signed, ...]:

@@ -14,9 +14,8 @@ from typing import Any, TypeVar
 import numpy as np
 import pytest
 
-from dcnr.adapters.files import HomeObjects
-from dcnr.adapters.torch.backend import TorchBackend, from_array
-from dcnr.adapters.torch.contributing import ModelExecutor
+from dcnr.compute.backend import TorchBackend, from_array
+from dcnr.compute.data_parallel.executor import ModelExecutor
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256
@@ -46,16 +45,17 @@ from dcnr.machine import (
     Upload,
     Uploaded,
 )
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.memory import contributor_bytes
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.memory import contributor_bytes
+from dcnr.model.templates import mlp
 from dcnr.oracle import Trainer
-from dcnr.pnode import model_tasks as tasks
+from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.runtime.tensors import CountedTable
 from dcnr.session.recipe import AdamW, Recipe
+from dcnr.system.files import HomeObjects
 from tests.records import RECORD
 
 WRITTEN = analyse(mlp(4, [8], 3).definition())

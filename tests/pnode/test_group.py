@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId
 from dcnr.machine import Member
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
 from dcnr.orchestrator.placement.problem import bytes_needed, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.pnode.group import Group
+from dcnr.pnode.data_parallel.group import Group
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import FEATURES, Recipe
 from tests.numerics.networks import gpt

@@ -11,12 +11,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.adapters.files import HomeFolder, clear
 from dcnr.config import LIMITS, Limits
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId, Sha256, shared
 from dcnr.machine import Discard, Evict, HomeScanned, LinkUp, ScanHome, Settle
 from dcnr.protocol import messages as m
 from dcnr.runtime.durable import replacing
+from dcnr.system.files import HomeFolder, clear
 from tests.pnode.lab import BOOT, OTHER, SESSION, Lab, tickets
 
 WEIGHTS, SHARD = Sha256("1" * 64), Sha256("2" * 64)

@@ -33,9 +33,9 @@ from dcnr.machine import (
     Uploaded,
     WorkerActive,
 )
-from dcnr.network.memory import mb
+from dcnr.model.memory import mb
 from dcnr.pnode import tasks
-from dcnr.pnode.model_tasks import shared
+from dcnr.pnode.data_parallel.tasks import shared
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction, FrameStatus
 from tests.pnode.lab import BOOT, EDGE, ME, NETWORK, OTHER, SESSION, Lab, tickets

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from dcnr.ids import VNodeId
 from dcnr.machine import Handle
-from dcnr.network.analysed import Segment
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
-from dcnr.pnode.kinds import TEXTS
-from dcnr.pnode.misbehaving import KINDS, Change, Misbehaviour, announced
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Segment
+from dcnr.model.templates import mlp
+from dcnr.pnode.audit.misbehaving import KINDS, Change, Misbehaviour, announced
+from dcnr.pnode.audit.misbehaviors import TEXTS
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Update
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import Recipe

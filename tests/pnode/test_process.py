@@ -3,10 +3,10 @@
 import pytest
 
 from dcnr.machine import Compute, Computed
-from dcnr.pnode import model_tasks as tasks
-from dcnr.pnode.group import Group
+from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.data_parallel.group import Group
+from dcnr.pnode.data_parallel.worker_process import Processes
 from dcnr.pnode.jobs import Ids
-from dcnr.pnode.process import Processes
 from tests.pnode.test_group import OWN
 
 

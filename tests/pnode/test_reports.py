@@ -9,9 +9,9 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Instance, LogIndex
 from dcnr.machine import Emit, LinkDown, Persist, Persisted
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.pnode.reports import begins_with_updates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.pnode.hosting.reports import begins_with_updates
 from dcnr.protocol import messages as m
 from dcnr.session.log import Author, Entry, Kind
 from tests.pnode.lab import BOOT, ORCHESTRATOR, RECIPE, SESSION, Lab, tickets

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import gpt, mlp
+from dcnr.model.graph import canonical_json
+from dcnr.model.templates import gpt, mlp
 from dcnr.pnode.activity import answering, sentence
 from dcnr.protocol import messages as m
 from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab

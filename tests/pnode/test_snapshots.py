@@ -17,8 +17,8 @@ from dcnr.flow import Asked, Flows
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import Discard, Effect, Handle, Keep, Send, StopUpload, Upload
 from dcnr.pnode import tasks
+from dcnr.pnode.hosting.snapshots import Snapshots
 from dcnr.pnode.jobs import Ids, Job, State
-from dcnr.pnode.snapshots import Snapshots
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.session.tokens import EXPIRED

@@ -23,8 +23,8 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from dcnr.adapters.grpc.codec import from_proto, parse, proto_class
 from dcnr.protocol import messages as m
+from dcnr.transport.grpc.codec import from_proto, parse, proto_class
 
 FOLDER = Path(__file__).parent
 SURFACE = FOLDER / "surface.txt"

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from dcnr.network.compatibility import had
-from dcnr.network.graph import json_bytes
+from dcnr.model.compatibility import had
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.session.log import record_key
 from dcnr.session.recipe import SGD, WEIGHT_GRADIENTS, AdamW, Muon, Optimizer, Recipe

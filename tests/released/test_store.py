@@ -14,12 +14,12 @@ import numpy as np
 import pytest
 
 import dcnr
-from dcnr.adapters.grpc.client import OrchestratorClient
 from dcnr.config import LIMITS
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.log import record_key
-from tests.adapters.test_node_packages import install
+from dcnr.transport.grpc.client import OrchestratorClient
+from tests.model.test_node_packages import install
 from tests.released import FOLDER, STORE, WEIGHTS, requests, routes
 
 

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import importlib.util
 import inspect
+import json
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import pytest
 import typer.main
 
 import dcnr
@@ -24,6 +29,16 @@ NODE_TYPES = {
     ),
     "dcnr.network.types": "normalise_config",
 }
+STARTED = (
+    "dcnr.adapters.chat.rendering",
+    "dcnr.cli.main",
+    "dcnr.cli.processes.evidence_child",
+    "dcnr.cli.processes.fork_server",
+    "dcnr.cli.processes.verify_child",
+    "dcnr.roles.contributing",
+    "dcnr.roles.serving",
+)
+"""Modules that the processes of released versions start with ``python -m``."""
 
 
 def arguments(name: str, call: Callable[..., Any]) -> Iterator[str]:
@@ -90,3 +105,30 @@ def test_nothing_that_packages_with_node_types_import_is_gone() -> None:
     released = set((FOLDER / "surface-node-types.txt").read_text().splitlines())
     assert len(released) > 100
     assert not released - {*of_node_types()}
+
+
+@pytest.mark.parametrize("module", ["adapters.torch.library", "network.node_type", "network.types", "wiring"])
+def test_a_former_module_name_gives_the_current_module(module) -> None:
+    """A second copy would have a catalogue and classes of its own."""
+    former = importlib.import_module(f"dcnr.{module}")
+    assert former.__name__ != f"dcnr.{module}"
+    assert former is importlib.import_module(former.__name__)
+    assert former.__spec__.name == former.__name__
+
+
+def test_a_module_that_never_existed_is_not_found() -> None:
+    with pytest.raises(ModuleNotFoundError, match=r"dcnr\.network\.nothing"):
+        importlib.import_module("dcnr.network.nothing")
+
+
+@pytest.mark.parametrize("module", STARTED)
+def test_a_released_process_can_still_start_its_children(module) -> None:
+    """It may have been running since before an upgrade."""
+    spec = importlib.util.find_spec(module)
+    assert "__main__" in spec.loader.get_code(module).co_consts
+
+
+def test_a_former_module_name_runs_as_a_program() -> None:
+    command = [sys.executable, "-P", "-m", "dcnr.adapters.chat.rendering", "10", str(1 << 32), "100"]
+    request = json.dumps({"template": "{{ 6 * 7 }}", "variables": {}})
+    assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)

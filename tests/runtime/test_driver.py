@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dcnr.adapters.files import HomeFolder
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreUnavailable, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
@@ -90,6 +89,7 @@ from dcnr.runtime.driver import EXIT_BUG, Driver, Ports
 from dcnr.runtime.ports import Content
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.runtime.worker import ThreadWorker
+from dcnr.system.files import HomeFolder
 
 ME = Incarnation(boot=1, nonce="00")
 SESSION = SessionId("session")

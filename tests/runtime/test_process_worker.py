@@ -6,18 +6,18 @@ import signal
 import sys
 from functools import partial
 
-from dcnr.adapters.files import HomeObjects
-from dcnr.adapters.torch.backend import TorchBackend, from_array
+from dcnr.compute.backend import TorchBackend, from_array
 from dcnr.config import LIMITS
 from dcnr.machine import HUNG, Computed, ComputeFailed, TensorRef
-from dcnr.network.graph import canonical_json
-from dcnr.pnode import model_tasks as t
+from dcnr.model.graph import canonical_json
+from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
 from dcnr.runtime.tensors import CountedTable
+from dcnr.system.files import HomeObjects
+from tests.compute.test_contributing import MICROBATCHES, RECIPE, SESSION, Session, additions
 from tests.numerics.networks import mlp, mlp_rows
 from tests.runtime.test_watchdog import IMPATIENT
-from tests.torch.test_contributing import MICROBATCHES, RECIPE, SESSION, Session, additions
 
 
 class Asked:

@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.adapters.files import HomeFolder
 from dcnr.config import LIMITS
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Retain, TensorRef
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
+from dcnr.system.files import HomeFolder
 
 SESSION = SessionId("s")
 

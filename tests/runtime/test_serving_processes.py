@@ -10,25 +10,25 @@ from functools import partial
 
 import pytest
 
-from dcnr.adapters.files import HomeFolder
-from dcnr.adapters.grpc.codec import from_proto, to_proto
-from dcnr.adapters.grpc.generated import messages_pb2
-from dcnr.adapters.torch.state_object import StateObject
+from dcnr.compute.state_object import StateObject
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.ids import Incarnation, PeerId, SessionId
+from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.machine import HUNG, DrawAgain, Serve
 from dcnr.membership.identity import sign
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import gpt
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.keys import verify
-from dcnr.runtime.serving_processes import PROGRAM, ServingProcesses
-from dcnr.trust.answers import AnswerReceipt
+from dcnr.system.files import HomeFolder
+from dcnr.transport.grpc.codec import from_proto, to_proto
+from dcnr.transport.grpc.generated import messages_pb2
+from dcnr.trust.responses import AnswerReceipt
+from tests.inference.texts import text_of, weights_of
 from tests.runtime.test_watchdog import IMPATIENT
-from tests.torch.serving.texts import text_of, weights_of
 from tests.waiting import until
 
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()

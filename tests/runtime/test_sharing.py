@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.adapters.store.folder import FolderStore
 from dcnr.config import Limits
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
@@ -17,6 +16,7 @@ from dcnr.runtime.sharing import SharedStore
 from dcnr.runtime.storing import StoreEffects
 from dcnr.session.release import weights_key
 from dcnr.session.state_format import opening
+from dcnr.store.folder import FolderStore
 
 MOMENTUM, WEIGHTS = bytes(range(48)), bytes(range(100, 124))
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.adapters.store.folder import FolderStore
 from dcnr.errors import AlreadyExists, StoreFull
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Event, StoreSpace
 from dcnr.runtime.space import SpaceWatch
+from dcnr.store.folder import FolderStore
 from tests.contracts.store_contract import Stream, sha256_of
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dcnr.cli.faults.chaos_run import read_processes
 from dcnr.cli.up import is_free
+from dcnr.devtools.faults.chaos_run import read_processes
 from dcnr.errors import Unavailable
 from dcnr.runtime.process_start import is_start_of
 from dcnr.runtime.restarting import Restarter, Restarts

@@ -7,12 +7,20 @@ from typing import Any
 
 from dcnr.config import Limits
 from dcnr.dataservice.preparation import PreparedDataset
+from dcnr.devtools.sim import community
+from dcnr.devtools.sim.checkers import Checkers
+from dcnr.devtools.sim.client import Client
+from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Effect, Emit, Send
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import canonical_json
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import canonical_json
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.pnode.pnode import PNodeMachine
@@ -21,14 +29,6 @@ from dcnr.session.dataset import Manifest, manifest_key
 from dcnr.session.fit import row_length
 from dcnr.session.log import log_key
 from dcnr.session.recipe import FEATURES, Recipe
-from dcnr.sim import community
-from dcnr.sim.checkers import Checkers
-from dcnr.sim.client import Client
-from dcnr.sim.compute import Oracle, Rows
-from dcnr.sim.process import Process, Start
-from dcnr.sim.run import dataset
-from dcnr.sim.store import Habits
-from dcnr.sim.world import World
 
 MOST_US = 240_000_000
 ORCHESTRATOR = "orchestrator:50050"

@@ -7,12 +7,12 @@ from collections.abc import Mapping
 
 import pytest
 
-from dcnr.adapters.yaml_network import dump_network, load_network
 from dcnr.errors import InvalidData, UsageError
-from dcnr.network import templates
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import Definition, canonical_json, from_canonical_json, json_bytes, network_id
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import Definition, canonical_json, from_canonical_json, json_bytes, network_id
+from dcnr.model.io.yaml_file import dump_network, load_network
 from dcnr.session.columns import Choice, applied, choose
 from dcnr.session.dataset import Column
 from dcnr.session.fit import context_of, conversions

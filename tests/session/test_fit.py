@@ -10,16 +10,16 @@ import pytest
 
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.network import templates
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import MetricSpec
-from dcnr.network.rewrite import TRAINING, rewritten
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import MetricSpec
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.session.columns import misfit
 from dcnr.session.dataset import Classes, Column, Manifest, Shard, Split, TokenizerRef
 from dcnr.session.fit import context_of, same_weights
 from dcnr.session.recipe import Recipe
-from tests.network.test_rewrite import graph as heads
+from tests.model.test_rewrite import graph as heads
 
 RECIPE = Recipe(steps=1, batch_size=8, microbatches=1)
 A = Sha256("a" * 64)

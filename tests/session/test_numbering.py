@@ -8,10 +8,10 @@ import pytest
 
 from dcnr.errors import InvalidData
 from dcnr.ids import Sha256
-from dcnr.network.analysis import analyse
-from dcnr.network.builder import Graph
-from dcnr.network.graph import Definition
-from dcnr.network.templates import gpt
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import Definition
+from dcnr.model.templates import gpt
 from dcnr.session.dataset import Classes, Column, Manifest, kept_name
 from dcnr.session.numbering import Learned, check_numbers
 from tests.session.test_fit import A, X, Y, classifier, columns, text

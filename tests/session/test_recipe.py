@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.errors import ProtocolError, UsageError
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.session.recipe import (
     SCHEDULES,
     SGD,

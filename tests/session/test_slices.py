@@ -1,7 +1,7 @@
 import pytest
 
-from dcnr.network.analysis import analyse
-from dcnr.session.slices import slice_count, sum_bytes, trained_values, update_bytes
+from dcnr.model.analysis import analyse
+from dcnr.session.shards import slice_count, sum_bytes, trained_values, update_bytes
 from tests.numerics.networks import gpt
 
 

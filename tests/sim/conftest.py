@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.orchestrator.audit.audits import Audits
+from dcnr.orchestrator.audit.pipeline.audits import Audits
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from dcnr.network.templates import mlp
-from dcnr.sim.scenario import Fault, Scenario, contributed
+from dcnr.devtools.sim.scenario import Fault, Scenario, contributed
+from dcnr.model.templates import mlp
 
 Occasion = Callable[[Scenario], Scenario]
 SECOND_US = 1_000_000

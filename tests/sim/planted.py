@@ -4,29 +4,38 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.sim import Patch
+from dcnr.devtools.sim import Patch
 from tests.sim import occasions as o
 
-PNODE, HOST, TICKETS, LEAVING = "dcnr.pnode.pnode", "dcnr.pnode.host", "dcnr.pnode.tickets", "dcnr.pnode.leaving"
-PIPELINE, UPDATES, SNAPSHOTS = "dcnr.pnode.pipeline", "dcnr.pnode.updates", "dcnr.pnode.snapshots"
-OUTBOX = "dcnr.pnode.outbox"
-WORK, ADDING = "dcnr.orchestrator.contributing.work", "dcnr.orchestrator.contributing.adding"
+PNODE, HOST, TICKETS, LEAVING = (
+    "dcnr.pnode.pnode",
+    "dcnr.pnode.hosting.host",
+    "dcnr.pnode.hosting.tickets",
+    "dcnr.pnode.leaving",
+)
+PIPELINE, UPDATES, SNAPSHOTS = (
+    "dcnr.pnode.pipeline.stage",
+    "dcnr.pnode.pipeline.optimizer_step",
+    "dcnr.pnode.hosting.snapshots",
+)
+OUTBOX = "dcnr.pnode.pipeline.outbox"
+WORK, ADDING = "dcnr.orchestrator.data_parallel.assignment", "dcnr.orchestrator.data_parallel.reduction"
 OWNER, STEP, EFFECTS = "dcnr.orchestrator.session.owner", "dcnr.orchestrator.steps.step", "dcnr.orchestrator.effects"
 COMMITS, MARKS, MOVES = (
     "dcnr.orchestrator.steps.commits",
-    "dcnr.orchestrator.steps.marks",
+    "dcnr.orchestrator.steps.peer_snapshots",
     "dcnr.orchestrator.session.moves",
 )
 ADOPTION = "dcnr.orchestrator.session.adoption"
 ORCHESTRATOR, SESSIONS, PACE = (
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.ownership.sessions",
-    "dcnr.orchestrator.steps.pace",
+    "dcnr.orchestrator.steps.save_interval",
 )
 CLIENTS, HOSTING, SERVING = (
     "dcnr.orchestrator.requests.clients",
     "dcnr.orchestrator.steps.hosting",
-    "dcnr.orchestrator.serving.serving",
+    "dcnr.orchestrator.inference.serving",
 )
 
 # Not here: to lose patience with an owner too early breaks nothing (tests/orchestrator/test_beats.py counts its lease), and
@@ -411,7 +420,7 @@ PLANTED = (
     ),
     _bug(
         "reports of an evaluation are kept as if its steps had several microbatches",
-        "dcnr.pnode.reports",
+        "dcnr.pnode.hosting.reports",
         "1 if self._host.serving else self._host.recipe.microbatches",
         "self._host.recipe.microbatches",
         "LiveAndCalm",
@@ -419,7 +428,7 @@ PLANTED = (
     ),
     _bug(
         "states that are loaded after a change of the owner are read with the token of the last one",
-        "dcnr.pnode.loading",
+        "dcnr.pnode.hosting.loading",
         "        for state in self._host.states.values():\n            if not state.ref.holder:",
         "        for state in [self._host.states[v] for v in self._downloads.values()]:\n            if not state.ref.holder:",
         "LiveAndCalm",
@@ -451,7 +460,7 @@ PLANTED = (
     ),
     _bug(
         "a lost answer goes on without its last token",
-        "dcnr.client.answers",
+        "dcnr.client.inference",
         "prompt=(*self.question.prompt, *self.given),",
         "prompt=(*self.question.prompt, *self.given[:-1]),",
         "Answers",
@@ -459,7 +468,7 @@ PLANTED = (
     ),
     _bug(
         "a lost answer keeps its turn when it goes on",
-        "dcnr.client.answers",
+        "dcnr.client.inference",
         "                    if waits:\n                        self._turns.give()",
         "                    if False:\n                        self._turns.give()",
         "Answers",
@@ -491,7 +500,7 @@ PLANTED = (
     ),
     _bug(
         "an updater that is lost when the other one has published is still waited for",
-        "dcnr.orchestrator.contributing.contributors",
+        "dcnr.orchestrator.data_parallel.contributors",
         "        self._publishing.replaced()\n",
         "",
         "LiveAndCalm",
@@ -499,7 +508,7 @@ PLANTED = (
     ),
     _bug(
         "with a delay, sums are deleted when the next step begins",
-        "dcnr.pnode.contributing",
+        "dcnr.pnode.data_parallel.contributor",
         "delete_unused(work.step - process.delay,",
         "delete_unused(work.step,",
         "LiveAndCalm",
@@ -507,7 +516,7 @@ PLANTED = (
     ),
     _bug(
         "an interval with a wrong result is settled, so that hosts delete the state before it",
-        "dcnr.orchestrator.audit.audits",
+        "dcnr.orchestrator.audit.pipeline.audits",
         "elif interval.wrong is None:",
         "else:",
         "CheckpointAtomic",
@@ -515,7 +524,7 @@ PLANTED = (
     ),
     _bug(
         "the next interval is settled while a correction is written to the log",
-        "dcnr.orchestrator.audit.intervals",
+        "dcnr.orchestrator.audit.pipeline.intervals",
         "step = min([step, *(target.step for target in self._context.session.rollback_targets())])",
         "pass",
         "CheckpointAtomic",
@@ -531,7 +540,7 @@ PLANTED = (
     ),
     _bug(
         "a new token resets the backoff for a dead PNode",
-        "dcnr.client.answers",
+        "dcnr.client.inference",
         "return replica.peer, replica.serving",
         "return replica.peer, replica.token",
         "Answers",
@@ -539,7 +548,7 @@ PLANTED = (
     ),
     _bug(
         "a second updater counts as loading for ever",
-        "dcnr.orchestrator.contributing.publishing",
+        "dcnr.orchestrator.data_parallel.publishing",
         "owner.hosting.unloaded.clear()",
         "pass",
         "LiveAndCalm",
@@ -555,7 +564,7 @@ PLANTED = (
     ),
     _bug(
         "sums that were sent for the previous owner are never deleted",
-        "dcnr.pnode.exchanging",
+        "dcnr.pnode.data_parallel.exchange",
         "return Discard(session=tasks.shared(session), keep=(), guarded=True)",
         "return Delete(session=tasks.shared(session), objects=())",
         "ShelfBounded",
@@ -563,7 +572,7 @@ PLANTED = (
     ),
     _bug(
         "a lost order to delete sums is not repeated",
-        "dcnr.orchestrator.contributing.orders",
+        "dcnr.orchestrator.data_parallel.transfers",
         "if deleted := self._deleted.pop(peer, None):",
         "if deleted := ():",
         "ShelfBounded",

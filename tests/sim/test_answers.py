@@ -7,18 +7,18 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.rewrite import TRAINING, rewritten
-from dcnr.network.templates import gpt
+from dcnr.devtools.sim import community, servings
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.releases import a_release
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.session.release import weights_key
-from dcnr.sim import community, servings
-from dcnr.sim.process import Process
-from dcnr.sim.releases import a_release
-from dcnr.trust.answers import AnswerReceipt, WrongAnswer
 from dcnr.trust.evidence import description_key, exhibit_key, open_sealed
+from dcnr.trust.responses import AnswerReceipt, WrongAnswer
 from tests.scenarios.stage import Stage
 
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())

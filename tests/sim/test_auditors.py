@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.scenario import Scenario
+from dcnr.devtools.sim.store import DataService
 from dcnr.ids import AUDIT, PeerId, VNodeId
 from dcnr.machine import FetchRetained
-from dcnr.network.templates import mlp
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST
-from dcnr.pnode.kinds import BOASTING, WITHHELD
+from dcnr.pnode.audit.misbehaviors import BOASTING, WITHHELD
 from dcnr.protocol import messages as m
-from dcnr.sim import run_seed
-from dcnr.sim.network import Network
-from dcnr.sim.process import Process
-from dcnr.sim.scenario import Scenario
-from dcnr.sim.store import DataService
 from dcnr.trust.ledger import Work
 
 STEP_BYTES = 256

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.sim import run_seed
+from dcnr.devtools.sim import run_seed
 from tests.sim.test_updaters import LIMITS, PLAN, SEED, Seen, fault, seen
 
 __all__ = ["seen"]

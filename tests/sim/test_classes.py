@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.scenario import Scenario
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.sim import run_seed
-from dcnr.sim.scenario import Scenario
 
 
 def unequal(*liars: tuple[int, str]) -> Callable[[Scenario], Scenario]:

@@ -6,21 +6,21 @@ import random
 
 import pytest
 
+from dcnr.devtools.sim.compute import Oracle, Rows, rows_digest
+from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.scenario import scenario
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import VNodeId
 from dcnr.machine import Handle, TensorRef
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Network
 from dcnr.pnode.tasks import Backward, Forward, Load, Summarize, Update
 from dcnr.protocol.messages import Direction
 from dcnr.session.columns import reading
 from dcnr.session.recipe import Recipe, grad_scale
 from dcnr.session.rows import microbatch_rows
-from dcnr.sim.compute import Oracle, Rows, rows_digest
-from dcnr.sim.run import dataset
-from dcnr.sim.scenario import scenario
-from dcnr.sim.tensors import Table
-from dcnr.sim.violation import Violation
-from dcnr.sim.worker import Executor
 
 
 class _Split:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dcnr.sim.run import run_seed
-from dcnr.sim.scenario import contributed
+from dcnr.devtools.sim.run import run_seed
+from dcnr.devtools.sim.scenario import contributed
 
 
 @pytest.mark.parametrize("seed", [0, 4, 11, 16, 18, 27, 36, 40])

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.community import verify
+from dcnr.devtools.sim.scenario import Scenario
+from dcnr.devtools.sim.store import Store
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.sim import run_seed
-from dcnr.sim.community import verify
-from dcnr.sim.scenario import Scenario
-from dcnr.sim.store import Store
 from dcnr.trust.evidence import PREFIX, Opened, exhibit_key, open_sealed
 from tests.sim.test_twins import twice
 

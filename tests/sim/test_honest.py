@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dcnr.cli.bench.trust import honest_session
+from dcnr.devtools.bench.trust import honest_session
 
 
 def test_a_session_finishes_after_another_orchestrator_has_taken_it_over() -> None:

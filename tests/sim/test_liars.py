@@ -10,21 +10,21 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.checkers import Watch
+from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
+from dcnr.devtools.sim.scenario import Scenario
+from dcnr.devtools.sim.worker import ComputeError, Executor
 from dcnr.ids import AUDIT, SessionId
 from dcnr.machine import Effect, Event, Instant, Received, Send
 from dcnr.orchestrator.effects import Effects
-from dcnr.pnode.assignment import Sign
-from dcnr.pnode.kinds import BOASTING
-from dcnr.pnode.misbehaving import KINDS, Lie, Misbehaviour
+from dcnr.pnode.audit.misbehaving import KINDS, Lie, Misbehaviour
+from dcnr.pnode.audit.misbehaviors import BOASTING
+from dcnr.pnode.audit.receipts import Receipts
+from dcnr.pnode.hosting.assignment import Sign
 from dcnr.pnode.pnode import PNodeMachine
-from dcnr.pnode.receipts import Receipts
 from dcnr.pnode.tasks import Forward, Task
 from dcnr.protocol import messages as m
-from dcnr.sim import run_seed
-from dcnr.sim.checkers import Watch
-from dcnr.sim.misbehaving import MisbehavingExecutor
-from dcnr.sim.scenario import Scenario
-from dcnr.sim.worker import ComputeError, Executor
 from dcnr.trust.verdict import OBSTACLES, UNAUDITED, UNTRUSTED
 
 CONSTANT = ("nan", "scaled", "flipped", "frozen", "copied")

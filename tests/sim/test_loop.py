@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.loop import VirtualLoop
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.timeline import Timeline
 from dcnr.machine import Event
-from dcnr.sim.loop import VirtualLoop
-from dcnr.sim.process import Process
-from dcnr.sim.timeline import Timeline
 
 
 class Empty(Timeline):

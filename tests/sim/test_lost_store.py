@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dcnr.sim import Patch, run_lost_store
+from dcnr.devtools.sim import Patch, run_lost_store
 
-COPYING, CONTINUING, STARTING = (f"dcnr.mirroring.{name}" for name in ("copying", "continuing", "starting"))
+COPYING, CONTINUING, STARTING = (f"dcnr.store.mirror.{name}" for name in ("copying", "continuing", "starting"))
 SUCCESSION = "dcnr.orchestrator.ownership.succession"
 SEEDS = range(40)
 

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.adapters.grpc.link import control_frame
 from dcnr.config import LIMITS
+from dcnr.devtools.sim.membership import Community, Peer
+from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.sim.membership import Community, Peer
-from dcnr.sim.wire import FRAMING_BYTES, line_bytes
+from dcnr.transport.grpc.link import control_frame
 
 PEERS = int(os.environ.get("SIM_PEERS", "300"))
 """The whole run before a change lands takes the larger community (.ci/run)."""

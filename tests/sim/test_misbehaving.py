@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.pnode.kinds import BOASTING, MISLABELLED, NOISE, TIMED, WITHHELD
-from dcnr.pnode.misbehaving import KINDS
-from dcnr.sim import run_seed
+from dcnr.devtools.sim import run_seed
+from dcnr.pnode.audit.misbehaving import KINDS
+from dcnr.pnode.audit.misbehaviors import BOASTING, MISLABELLED, NOISE, TIMED, WITHHELD
 
 SEEDS = range(4, 10)
 RARE = {NOISE, TIMED}

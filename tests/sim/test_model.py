@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.model import ModelExecutor
+from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.violation import Violation
 from dcnr.machine import TensorRef
-from dcnr.network.analysis import analyse
-from dcnr.pnode import model_tasks as t
+from dcnr.model.analysis import analyse
+from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
-from dcnr.sim.compute import Oracle, Rows
-from dcnr.sim.model import ModelExecutor
-from dcnr.sim.run import dataset
-from dcnr.sim.tensors import Table
-from dcnr.sim.violation import Violation
 from tests.numerics.networks import mlp
 from tests.records import RECORD
 

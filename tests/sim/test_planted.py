@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.sim import Outcome, run_seed
+from dcnr.devtools.sim import Outcome, run_seed
 from tests.sim.occasions import Occasion
 from tests.sim.planted import PLANTED, Planted
 

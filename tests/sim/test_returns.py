@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from dcnr.cli.bench.trust import LIARS, calm
+from dcnr.devtools.bench.trust import LIARS, calm
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.scenario import Fault, Scenario
 from dcnr.ids import AUDIT, PeerId, Sha256
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
-from dcnr.sim import run_seed
-from dcnr.sim.network import Network
-from dcnr.sim.process import Process
-from dcnr.sim.scenario import Fault, Scenario
 from tests.scenarios.stage import halves
 
 
@@ -74,7 +74,7 @@ def on_the_honest_one(_solve: Any, _draw: Any, problem: Problem) -> Placement | 
 def test_steps_are_audited_that_follow_a_move_between_two_checkpoints(
     monkeypatch: pytest.MonkeyPatch, results: Counter[str]
 ) -> None:
-    monkeypatch.setattr(import_module("dcnr.sim.run"), "_scattered", on_the_honest_one)
+    monkeypatch.setattr(import_module("dcnr.devtools.sim.run"), "_scattered", on_the_honest_one)
     outcome = run_seed(4, change=moved_to_liars)
     assert (outcome.violation, outcome.stats["ended"], outcome.stats["wrong_at_end"]) == ("", "finished", 0)
     assert outcome.stats["wrong"], "the liars took part"
@@ -97,7 +97,7 @@ def test_steps_are_computed_again_if_the_states_from_before_them_are_lost(
                         del kept[key]
         send(network, process, peer, message)
 
-    monkeypatch.setattr(import_module("dcnr.sim.run"), "_scattered", on_the_honest_one)
+    monkeypatch.setattr(import_module("dcnr.devtools.sim.run"), "_scattered", on_the_honest_one)
     monkeypatch.setattr(Network, "send", sent)
     outcome = run_seed(4, change=moved_to_liars)
     assert lost

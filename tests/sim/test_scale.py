@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.network.templates import gpt
-from dcnr.orchestrator.placement.sharing import shared
+from dcnr.devtools.sim.lines import Line
+from dcnr.devtools.sim.scale import Crowd, Setting
+from dcnr.devtools.sim.violation import Violation
+from dcnr.model.templates import gpt
+from dcnr.orchestrator.placement.data_parallel import shared
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.session.recipe import Recipe
-from dcnr.sim.lines import Line
-from dcnr.sim.scale import Crowd, Setting
-from dcnr.sim.violation import Violation
 
 PATIENCE_S = 600.0
 

@@ -10,8 +10,8 @@ from functools import cache
 
 import pytest
 
-from dcnr.sim import Outcome, run, run_seed
-from dcnr.sim.scenario import scenario
+from dcnr.devtools.sim import Outcome, run, run_seed
+from dcnr.devtools.sim.scenario import scenario
 from tests.sim.occasions import undisturbed
 
 CHUNK = 20
@@ -21,7 +21,7 @@ REPEATED = 5
 
 DIGESTS = """
 import sys
-from dcnr.sim import run
+from dcnr.devtools.sim import run
 for outcome in run(range(int(sys.argv[1]))):
     print(outcome.trace_digest)
 """

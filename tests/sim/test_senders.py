@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.compute import digest
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.scenario import Scenario
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, Findings
-from dcnr.pnode.kinds import BOASTING
+from dcnr.pnode.audit.misbehaviors import BOASTING
 from dcnr.protocol import messages as m
-from dcnr.sim import run_seed
-from dcnr.sim.compute import digest
-from dcnr.sim.network import Network
-from dcnr.sim.process import Process
-from dcnr.sim.scenario import Scenario
 
 
 def doubled(plan: Scenario) -> Scenario:

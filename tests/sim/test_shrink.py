@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from typer.testing import CliRunner
 
-from dcnr import sim
 from dcnr.cli.main import app
+from dcnr.devtools import sim
+from dcnr.devtools.sim import Only, run_seed, shrink
+from dcnr.devtools.sim.scenario import scenario
+from dcnr.devtools.sim.store import Habits
 from dcnr.errors import UsageError
-from dcnr.sim import Only, run_seed, shrink
-from dcnr.sim.scenario import scenario
-from dcnr.sim.store import Habits
 from tests.sim.planted import PLANTED
 
 

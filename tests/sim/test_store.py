@@ -10,12 +10,12 @@ from typing import Any, cast
 
 import pytest
 
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.store import Habits, Store
+from dcnr.devtools.sim.world import World
 from dcnr.errors import AlreadyExists, NotFound
 from dcnr.ids import Sha256
 from dcnr.runtime import ports
-from dcnr.sim.process import Process
-from dcnr.sim.store import Habits, Store
-from dcnr.sim.world import World
 from tests.contracts.store_contract import ObjectContract
 
 

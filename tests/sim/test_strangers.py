@@ -9,17 +9,17 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.devtools.sim import Patch, model, run_seed
+from dcnr.devtools.sim.compute import NAN
+from dcnr.devtools.sim.world import World
 from dcnr.machine import Compute, Retain, Send
-from dcnr.orchestrator.contributing import checks
-from dcnr.orchestrator.contributing.shared_step import SharedStep
-from dcnr.orchestrator.contributing.strangers import Strangers
+from dcnr.orchestrator.audit.data_parallel import step_audit
+from dcnr.orchestrator.audit.data_parallel.untrusted import Strangers
+from dcnr.orchestrator.data_parallel.step import SharedStep
 from dcnr.orchestrator.effects import Effects
-from dcnr.pnode import model_tasks
+from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
-from dcnr.sim import Patch, model, run_seed
-from dcnr.sim.compute import NAN
-from dcnr.sim.world import World
 from dcnr.trust.ledger import Ledger
 from tests.sim import occasions
 
@@ -82,7 +82,7 @@ def test_the_rows_of_all_microbatches_are_kept_because_an_audit_may_name_one_tha
     def watched(machine, now, event):
         effects = list(handle(machine, now, event))
         for effect in effects:
-            if isinstance(effect, Compute) and isinstance(effect.what, model_tasks.Microbatch):
+            if isinstance(effect, Compute) and isinstance(effect.what, tasks.Microbatch):
                 computed.update((machine.peer, column.digest) for column in effect.what.columns)
             elif isinstance(effect, Retain):
                 kept.add((machine.peer, effect.tensor.digest))
@@ -95,14 +95,14 @@ def test_the_rows_of_all_microbatches_are_kept_because_an_audit_may_name_one_tha
 
 def test_evidence_against_two_liars_of_one_step_is_complete(events, monkeypatch):
     """Both have the same weights, whose uploaded copies are deleted when the first evidence is stored."""
-    with_objects, pauses = checks.with_objects, iter((0.0, 5.0))
+    with_objects, pauses = step_audit.with_objects, iter((0.0, 5.0))
 
     async def slow(owner, *more):
         found = await with_objects(owner, *more)
         await owner.effects.pause(next(pauses, 0.0))
         return found
 
-    monkeypatch.setattr(checks, "with_objects", slow)
+    monkeypatch.setattr(step_audit, "with_objects", slow)
     finished(community("scaled", "scaled", steps=2))
     assert results(events)["failed"] >= 2
     assert "evidence_incomplete" not in dict(events)
@@ -120,7 +120,7 @@ def test_who_does_not_send_what_it_has_signed_is_left_out_and_soon_not_asked_aga
 
 
 def test_a_right_hash_with_a_wrong_sum_would_count_if_adders_did_not_compare_them():
-    module, old = "dcnr.orchestrator.contributing.shared_step", "written.slices, found.receipt.digests)"
+    module, old = "dcnr.orchestrator.data_parallel.step", "written.slices, found.receipt.digests)"
     planted = Patch(module=module, old=old, new="written.slices)")
     assert run_seed(1, change=community("corrupt", steps=1), patches=(planted,)).stats["wrong_at_end"]
 
@@ -196,7 +196,7 @@ def test_a_stranger_whose_process_hangs_does_not_hold_up_the_session(events, mon
     run = World._run_model
 
     def hanging(world, process, task, what):
-        if not (process.misbehave and isinstance(what, model_tasks.WriteSum)):
+        if not (process.misbehave and isinstance(what, tasks.WriteSum)):
             run(world, process, task, what)
 
     monkeypatch.setattr(World, "_run_model", hanging)
@@ -252,7 +252,7 @@ def test_a_conviction_counts_if_the_session_is_placed_again_while_its_evidence_i
         owner.effects.after(0.1, owner.placing.roll_back)
         await owner.effects.pause(1000.0)
 
-    monkeypatch.setattr(checks, "with_objects", interrupted)
+    monkeypatch.setattr(step_audit, "with_objects", interrupted)
     assert len(finished(community("scaled"))["quarantined"]) == 1
     assert results(events)["failed"] == 1
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.scenario import Scenario
 from dcnr.orchestrator.effects import Effects
-from dcnr.sim import run_seed
-from dcnr.sim.scenario import Scenario
 
 
 def twice(plan: Scenario) -> Scenario:

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim import Only, Patch, run_seed
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.scenario import Fault, scenario
+from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.world import World
 from dcnr.machine import HUNG, ComputeFailed
-from dcnr.network.templates import mlp
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.effects import Effects
-from dcnr.pnode import model_tasks
-from dcnr.pnode.updating import Updating
+from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.data_parallel.updater import Updating
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
-from dcnr.sim import Only, Patch, run_seed
-from dcnr.sim.process import Process
-from dcnr.sim.scenario import Fault, scenario
-from dcnr.sim.store import Habits
-from dcnr.sim.world import World
 
 LIMITS = Limits(rebalance_every_s=0.5, move_cost_s=0.01, updater_patience_s=3.0, recover_wait_s=5.0)
 PLAN = replace(
@@ -174,7 +174,7 @@ def test_a_worker_process_that_hangs_is_reported_and_does_not_fail_the_session(
 
     def hanging(world: World, process: Process, task: int, what: Any) -> None:
         last = [each for each in world.processes if each.role == "pnode"][-1]
-        if process is last and hangs and isinstance(what, model_tasks.Open):
+        if process is last and hangs and isinstance(what, tasks.Open):
             failed = ComputeFailed(task=task, reason=hangs.pop(0))
             world.watch.causes += 1
             world.calm.trouble()
@@ -212,7 +212,7 @@ def test_a_new_owner_finds_one_updater_a_step_ahead(seen: Seen, monkeypatch: pyt
 
 def test_the_simulator_notices_a_rollback_for_one_of_two_updaters() -> None:
     bug = Patch(
-        module="dcnr.orchestrator.session.updaters", old="if other is None or not owner.running:", new="if True:"
+        module="dcnr.orchestrator.data_parallel.updaters", old="if other is None or not owner.running:", new="if True:"
     )
     outcome = run_seed(SEED, [bug], change=lambda _: replace(PLAN, faults=(fault("crash", 2, TWIN),)))
     assert "rollback 1 after 0 faults" in outcome.violation

@@ -9,6 +9,12 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
+from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.world import World
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import (
     Dial,
@@ -29,16 +35,10 @@ from dcnr.machine import (
     StoreTaken,
     Tick,
 )
-from dcnr.network.analysis import analyse
-from dcnr.network.templates import mlp
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.protocol.messages import Capabilities, Descriptor, Heartbeat, Register, Registered
 from dcnr.session.recipe import Recipe
-from dcnr.sim.compute import Oracle, Rows
-from dcnr.sim.process import Process, Start
-from dcnr.sim.run import dataset
-from dcnr.sim.store import Habits
-from dcnr.sim.violation import Violation
-from dcnr.sim.world import World
 
 Script = Callable[["Scripted", Event], list[Effect]]
 

@@ -18,9 +18,6 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.store import folder as store_module
-from dcnr.adapters.store import opening
-from dcnr.adapters.store.folder import FolderStore
 from dcnr.errors import (
     AlreadyExists,
     CorruptObject,
@@ -31,6 +28,9 @@ from dcnr.errors import (
     StoreUnavailable,
 )
 from dcnr.runtime.ports import Store
+from dcnr.store import folder as store_module
+from dcnr.store import opening
+from dcnr.store.folder import FolderStore
 from tests import file_systems
 from tests.contracts.store_contract import StoreContract, Stream, sha256_of
 
@@ -357,7 +357,7 @@ class TestTrouble:
 
 PRELUDE = """
 import asyncio, os, signal, sys
-from dcnr.adapters.store.opening import open_store
+from dcnr.store.opening import open_store
 from dcnr.errors import AlreadyExists
 def say(text):
     print(text, flush=True)

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from dcnr.adapters.store.nearby import NearbyTransfer, open_nearby
-from dcnr.adapters.store.opening import open_store
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.session.log import object_key, record_key
+from dcnr.store.nearby import NearbyTransfer, open_nearby
+from dcnr.store.opening import open_store
 
 OWNER, SESSION = PeerId("o"), SessionId("s")
 STATE = b"state" * 1_000_000

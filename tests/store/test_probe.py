@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from dcnr.adapters.store.probe import CREATORS, probe
 from dcnr.errors import AlreadyExists, NotFound, StoreUnavailable
 from dcnr.ids import Sha256
+from dcnr.store.probe import CREATORS, probe
 
 
 class Memory:

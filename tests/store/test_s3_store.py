@@ -21,16 +21,16 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.adapters.grpc.signed import fetch
-from dcnr.adapters.store import s3_errors
-from dcnr.adapters.store.opening import examine_store, open_store
-from dcnr.adapters.store.s3 import S3Store
 from dcnr.config import LIMITS, Limits
 from dcnr.dataservice.service import DataService
 from dcnr.errors import AlreadyExists, NotFound, Refused, StoreError, StoreFull, StoreUnavailable, Unreachable
 from dcnr.ids import Sha256
 from dcnr.runtime.ports import Store
 from dcnr.session import tokens
+from dcnr.store import s3_errors
+from dcnr.store.opening import examine_store, open_store
+from dcnr.store.s3 import S3Store
+from dcnr.transport.grpc.signed import fetch
 from tests.contracts.store_contract import StoreContract, Stream, sha256_of
 from tests.proxy import LOSE_ANSWER, REFUSE, SILENT, Fault, Proxy
 from tests.s3_server import S3Server, keys
@@ -295,7 +295,7 @@ class TestBadNetwork:
                 super().__init__(error)
                 failures.put_nowait(self.unsent)
 
-        monkeypatch.setattr("dcnr.adapters.store.s3.Failure", Noted)
+        monkeypatch.setattr("dcnr.store.s3.Failure", Noted)
         async with Proxy(s3.port, [LOSE_ANSWER]) as proxy:
             store = through(proxy, bucket)
             creating = asyncio.create_task(store.create("a", b"mine"))

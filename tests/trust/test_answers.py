@@ -11,11 +11,11 @@ import pytest
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.membership.identity import peer_of, sign
-from dcnr.protocol.answering import Sampling
+from dcnr.protocol.inference import Sampling
 from dcnr.protocol.registration import Signed
 from dcnr.runtime.keys import PrivateKey, verify
-from dcnr.trust.answers import ANSWER, AnswerReceipt, WrongAnswer, served_id
 from dcnr.trust.evidence import from_file, seal, to_file
+from dcnr.trust.responses import ANSWER, AnswerReceipt, WrongAnswer, served_id
 
 LIAR, AUDITOR, ORCHESTRATOR = (PrivateKey(letter * 32) for letter in (b"a", b"b", b"o"))
 DEFINITION, WEIGHTS = b"{}", b"weights"

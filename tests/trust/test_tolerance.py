@@ -5,9 +5,9 @@ import math
 import pytest
 
 from dcnr.ids import PeerId
-from dcnr.network import templates
-from dcnr.network.analysed import Network, Segment
-from dcnr.network.analysis import analyse
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Network, Segment
 from dcnr.protocol.frames import Direction
 from dcnr.protocol.messages import Deviation
 from dcnr.trust.tolerance import SKETCH, tolerance

@@ -23,7 +23,7 @@ from dcnr.config import PROTOCOL_VERSION_MIN
 from dcnr.errors import ProtocolError, Refused, Unavailable, UsageError
 
 if TYPE_CHECKING:
-    from dcnr.adapters.charters import Draft
+    from dcnr.system.charter_files import Draft
     from dcnr.trust.charter import Charter
 
 app = typer.Typer(help="The charter of a community: who governs it, and what may run.", no_args_is_help=True)
@@ -240,8 +240,8 @@ def propose(
 @command
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
     """Show what the newest version in a charter file changes, and add your signature to the file."""
-    from dcnr.adapters.charters import add_signature, read_draft, to_file
     from dcnr.runtime.durable import replace_durably
+    from dcnr.system.charter_files import add_signature, read_draft, to_file
 
     draft = _read([file])
     print_changes(draft)
@@ -329,7 +329,7 @@ def publish(files: FilesArgument, network: NetworkOption = None) -> None:
 
 
 def _read(files: Sequence[Path]) -> Draft:
-    from dcnr.adapters.charters import from_file, read_draft
+    from dcnr.system.charter_files import from_file, read_draft
 
     copies = []
     for file in files:
@@ -341,7 +341,7 @@ def _read(files: Sequence[Path]) -> Draft:
 
 
 def _running(network: str | None) -> Draft:
-    from dcnr.adapters.charters import read_draft
+    from dcnr.system.charter_files import read_draft
 
     with open_client(network) as net:
         return read_draft(net.charters())
@@ -355,7 +355,7 @@ def _publish(draft: Draft, network: str | None) -> None:
 
 
 def _write_new(path: Path, draft: Draft) -> Path:
-    from dcnr.adapters.charters import to_file
+    from dcnr.system.charter_files import to_file
 
     try:
         with path.open("xb") as file:
@@ -368,7 +368,7 @@ def _write_new(path: Path, draft: Draft) -> Path:
 
 def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
     """The charter after those before it, with this person's signature if it counts. Raises :class:`UsageError` for wrong values."""
-    from dcnr.adapters.charters import read_draft, seal
+    from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.charter import read_charter
 
     if not charter.orchestrators:

@@ -15,7 +15,7 @@ from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import command, warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
-from dcnr.protocol.answering import RANGES
+from dcnr.protocol.inference import RANGES
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import Conversation, Wishes
@@ -134,8 +134,8 @@ def _network(given: str | None) -> Iterator[str]:
     if address:
         yield address
         return
-    from dcnr.adapters.memory import available_bytes
     from dcnr.runtime.supervisor import LocalNetwork
+    from dcnr.system.memory import available_bytes
 
     warn("no network is running on this machine: starting one for this conversation")
     home = state_folder() / "up"
@@ -154,9 +154,9 @@ def _usual(net: Client) -> str:
 
 @contextmanager
 def _conversation(address: str, target: str, wishes: Wishes) -> Iterator[tuple[LoopThread, Conversation]]:
-    from dcnr.adapters.chat.templates import ChatTemplates
     from dcnr.cli.conversation import Conversation
     from dcnr.client.blocking import LoopThread
+    from dcnr.gateway.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 

@@ -130,9 +130,9 @@ def find_network(given: str | None, name: str = "") -> str:
         return given
     running = _awaited()
     if not running:
-        from dcnr.adapters.files import community_of
         from dcnr.membership.invite import Invite
         from dcnr.roles.process import joined_home
+        from dcnr.system.files import community_of
 
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:

@@ -7,10 +7,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from dcnr.adapters.http.answers import Part, Question, answer
-from dcnr.adapters.http.ports import Model, Network, Prompt
 from dcnr.errors import UsageError
-from dcnr.serving.defaults import own_sampling
+from dcnr.gateway.ports import Model, Network, Prompt
+from dcnr.gateway.responses import Part, Question, answer
+from dcnr.inference.sampling_defaults import own_sampling
 
 OWN = {"temperature": 0.8}
 """For models without defaults of their own. At 1, small ones ramble."""
@@ -24,7 +24,7 @@ class Wishes:
     """Instructions before the first question."""
     max_tokens: int
     sampling: Mapping[str, Any] = field(default_factory=dict)
-    """Settings that replace the model's own, with the names of :class:`~dcnr.protocol.answering.Sampling`."""
+    """Settings that replace the model's own, with the names of :class:`~dcnr.protocol.inference.Sampling`."""
     seed: int | None = None
     think: bool = False
     """Whether models may think first. Only the templates of models that can do both ask for it."""

@@ -24,9 +24,9 @@ def events(
     json: JsonOption = False,
 ) -> None:
     """Show what the orchestrator decided and noticed, and why. --verbose and --json print the fields."""
-    from dcnr.adapters.telemetry import in_short
     from dcnr.cli.show.display import Lines
     from dcnr.client.description import explain
+    from dcnr.system.logs import in_short
 
     with open_client(network) as net:
         lines = Lines(net.nodes)

@@ -21,7 +21,7 @@ from dcnr.errors import UnknownName, UsageError
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.ids import PeerId, VNodeId
-    from dcnr.network.analysed import Network
+    from dcnr.model.network import Network
     from dcnr.protocol.messages import EventRecord, NodeInfo, SessionInfo
 
 
@@ -116,8 +116,8 @@ def _stage_text(stage: Mapping[str, Any]) -> str:
 
 def _networks(net: Client, info: SessionInfo) -> tuple[Network, Network]:
     """A session's model as written in its file, and as it is computed."""
-    from dcnr.network.analysis import analyse
-    from dcnr.network.rewrite import rewritten
+    from dcnr.model.analysis import analyse
+    from dcnr.model.rewrite import rewritten
     from dcnr.session.record import Record
 
     written = analyse(net.network(info.network)[1])
@@ -193,8 +193,8 @@ def _why(placing: Mapping[str, Any], vnode: str) -> str:
 
 def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
     from dcnr.ids import VNodeId
-    from dcnr.network.rewrite import computed_in
-    from dcnr.network.types import nearest
+    from dcnr.model.rewrite import computed_in
+    from dcnr.model.types import nearest
 
     vnode, held = VNodeId(name), {place.vnode: place.peer for place in info.placement}
     inside = ""

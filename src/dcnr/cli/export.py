@@ -79,7 +79,7 @@ def export(
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
     """Write a file, of which one VNode is in memory at a time. Returns the dtype of most weights. A file that cannot be completed is removed."""
-    from dcnr.network.analysis import analyse
+    from dcnr.model.analysis import analyse
     from dcnr.runtime.durable import replacing
     from dcnr.runtime.tensors import widened
     from dcnr.session.state_format import NAMES, opening

@@ -61,7 +61,7 @@ def forward(
     The weights are those of the newest checkpoint, or the initial ones if there is none. A table may have the same columns as the
     training data, and more.
     """
-    from dcnr.adapters.tables.rows import names_in
+    from dcnr.data.tables.rows import names_in
 
     if output.suffix not in (".npz", ".csv"):
         raise UsageError(f"--output must be a .npz or .csv file, found {output}")

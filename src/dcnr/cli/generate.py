@@ -11,7 +11,7 @@ from dcnr.cli.hub import with_hub
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import command, print_json, say_generated, warn
 from dcnr.config import LIMITS
-from dcnr.protocol.answering import RANGES
+from dcnr.protocol.inference import RANGES
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo

@@ -24,10 +24,10 @@ CONTEXT = 1024
 """Longest row of a model that is downloaded to train it or to continue texts."""
 
 if TYPE_CHECKING:
-    from dcnr.adapters.huggingface import Folder
-    from dcnr.adapters.huggingface.hub import OnHub
     from dcnr.client.blocking import Client
-    from dcnr.network.graph import Definition
+    from dcnr.huggingface import Folder
+    from dcnr.huggingface.hub import OnHub
+    from dcnr.model.graph import Definition
     from dcnr.protocol.messages import NodeInfo
     from dcnr.session.release import ReleaseInfo
 
@@ -57,7 +57,7 @@ def import_hf(
 
     Before a download, it shows the size, the licence, and whether the model fits the connected PNodes.
     """
-    from dcnr.adapters.huggingface.hub import find, located
+    from dcnr.huggingface.hub import find, located
     from dcnr.session.release import check_release_name
 
     if name:
@@ -77,7 +77,7 @@ def import_hf(
 def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:
     """The name by which the network knows a model, a session or a release. If it knows none, and ``target`` can be a model on the hub, that
     becomes a release, after a question unless ``yes``. Then ``context_most`` is the most tokens in a row."""
-    from dcnr.adapters.huggingface.hub import find, hub_name
+    from dcnr.huggingface.hub import find, hub_name
 
     name, revision = hub_name(target)
     if not name or (not revision and _knows(net, name)):
@@ -120,7 +120,7 @@ def from_hub(
     yes: bool = False,
 ) -> ReleaseInfo:
     """Download a model, after a question unless ``yes``, and make a release of it. One that exists already is returned."""
-    from dcnr.adapters.huggingface import hub, read_definition, read_pretrained
+    from dcnr.huggingface import hub, read_definition, read_pretrained
 
     name = name or found.name
     if (known := _imported(net, name, found.origin)) is not None:
@@ -146,8 +146,8 @@ def from_hub(
 
 def from_folder(net: Client, folder: Path, *, name: str = "", context: int | None = None) -> ReleaseInfo:
     """Make a release of a model in a folder."""
-    from dcnr.adapters.huggingface import read_pretrained
-    from dcnr.adapters.huggingface.hub_cache import origin_of
+    from dcnr.huggingface import read_pretrained
+    from dcnr.huggingface.hub_cache import origin_of
 
     origin = origin_of(folder)
     name = name or str(origin.get("hub") or origin["folder"])
@@ -185,7 +185,7 @@ def _ask(question: str, yes: bool) -> None:
 
 def _facts(found: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """What a user wants to know before a download of ``left`` bytes."""
-    from dcnr.network.analysis import analyse
+    from dcnr.model.analysis import analyse
 
     parameters = sum(p.elements for info in analyse(definition).vnodes.values() for p in info.parameters)
     cached = found.size_bytes - left
@@ -201,12 +201,12 @@ def _facts(found: OnHub, left: int, definition: Definition, nodes: Iterable[Node
 
 def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """Whether the PNodes can generate text with a model, and train it as ``dcnr train`` does by default."""
-    from dcnr.network.analysis import analyse
-    from dcnr.network.rewrite import SERVING, TRAINING, rewritten
+    from dcnr.model.analysis import analyse
+    from dcnr.model.inference_memory import memory as serving_memory
+    from dcnr.model.rewrite import SERVING, TRAINING, rewritten
     from dcnr.orchestrator.placement.cost import need_of
     from dcnr.orchestrator.placement.refusals import spared
     from dcnr.orchestrator.placement.search import solve
-    from dcnr.serving.memory import memory as serving_memory
     from dcnr.session.recipe import Recipe
 
     written = analyse(definition)

@@ -103,10 +103,10 @@ def join(
     It computes VNodes: nodes of a model's graph, such as linear layers. Options that limit what it offers, and its address, are kept
     for later starts.
     """
-    from dcnr.adapters.files import user_of
     from dcnr.membership.names import check_machine_name
     from dcnr.roles.group import run_member
     from dcnr.roles.pnode import run_pnode
+    from dcnr.system.files import user_of
 
     folder = _home(home)
     if process := user_of(folder):
@@ -260,7 +260,7 @@ def _on_lan() -> Invite:
     """Raises :class:`Unavailable` if there is no community on the local network, and :class:`UsageError` if there are several."""
     import asyncio
 
-    from dcnr.adapters.lan import find
+    from dcnr.transport.lan import find
 
     communities = asyncio.run(find(_SEARCH_S))
     if not communities:
@@ -289,7 +289,7 @@ def _rate(text: str | None, option: str) -> float:
 
 def _joined(folder: Path) -> Invite:
     """The community that this home has joined. Raises :class:`UsageError` if there is none."""
-    from dcnr.adapters.files import community_of
+    from dcnr.system.files import community_of
 
     known = community_of(folder)
     if known is None:
@@ -324,9 +324,9 @@ def leave(home: HomeOption = None) -> None:
     """End this machine's PNode, forget the community, and delete the files of its sessions and models. Its identity stays in its home folder."""
     import psutil
 
-    from dcnr.adapters.files import clear, user_of
     from dcnr.roles.joining import leave as forget
     from dcnr.roles.pnode import PAUSED
+    from dcnr.system.files import clear, user_of
 
     folder = _home(home)
     community = _joined(folder).community

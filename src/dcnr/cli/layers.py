@@ -169,8 +169,8 @@ def read(path: Path, contexts: Contexts) -> Layer:
     """Raises :class:`ConfigError` naming the file and the key, for every key that nobody knows and every wrong value."""
     import tomllib
 
-    from dcnr.network.decoding import decoded, undecodable
-    from dcnr.network.invisible import cleaned
+    from dcnr.model.file_encoding import decoded, undecodable
+    from dcnr.model.invisible import cleaned
 
     try:
         text = decoded(path.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")
@@ -275,7 +275,7 @@ def _lines(text: str) -> dict[tuple[str, ...], int]:
 
 def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
     # Only who mistyped pays for loading this.
-    from dcnr.network.types import nearest
+    from dcnr.model.types import nearest
 
     return nearest(name, list(known), otherwise)
 

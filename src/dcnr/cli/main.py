@@ -35,18 +35,18 @@ from dcnr.cli import (
     plan,
     pnode,
     session,
-    simulate,
     status,
     store,
     train,
     trust,
     up,
 )
-from dcnr.cli.bench import bench
 from dcnr.cli.doctor import doctor
-from dcnr.cli.faults import chaos, demo
 from dcnr.cli.layers import Command
 from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, command
+from dcnr.devtools import simulate
+from dcnr.devtools.bench import bench
+from dcnr.devtools.faults import chaos, demo
 
 app = typer.Typer(
     name="dcnr",

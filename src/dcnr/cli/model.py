@@ -17,7 +17,7 @@ from dcnr.cli.show.output import command, print_fields, print_json, print_table,
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
-    from dcnr.network.node_type import Key, NodeType
+    from dcnr.model.node_type import Key, NodeType
 
 app = typer.Typer(help="Model files, registered models, and releases: models with their weights.", no_args_is_help=True)
 
@@ -42,8 +42,8 @@ def template(
     cost: Annotated[str, typer.Option(help="Cost function: mse or ce_logits (mlp).")] = "mse",
 ) -> None:
     """Print a model file."""
-    from dcnr.adapters.yaml_network import dump_network
-    from dcnr.network import templates
+    from dcnr.model import templates
+    from dcnr.model.io.yaml_file import dump_network
 
     if preset is not None and templates.PRESETS.get(preset, ("",))[0] != kind:
         known = ", ".join(name for name, (of, *_) in templates.PRESETS.items() if of == kind) or "none"
@@ -125,8 +125,8 @@ def show(
     json: JsonOption = False,
 ) -> None:
     """Show a model with the types and sizes of its VNodes, or a release with its licence and where it comes from."""
-    from dcnr.network.analysis import analyse
-    from dcnr.network.graph import canonical_json
+    from dcnr.model.analysis import analyse
+    from dcnr.model.graph import canonical_json
 
     with open_client(network) as net:
         try:
@@ -192,8 +192,8 @@ def analyze(
 
     Prints shapes, parameters, FLOPs and memory of each VNode, and the bytes per edge.
     """
-    from dcnr.network.figures import figures
-    from dcnr.network.rewrite import TRAINING, rewritten
+    from dcnr.model.rewrite import TRAINING, rewritten
+    from dcnr.model.statistics import figures
     from dcnr.session.recipe import Recipe
 
     recipe = Recipe(
@@ -229,8 +229,8 @@ def types(
     json: JsonOption = False,
 ) -> None:
     """Show the node types: keys, slots, parameters and examples."""
-    from dcnr.network.reference import as_data, as_markdown, common_data
-    from dcnr.network.types import CATALOGUE, COMMON_KEYS, find_type
+    from dcnr.model.reference import as_data, as_markdown, common_data
+    from dcnr.model.types import CATALOGUE, COMMON_KEYS, find_type
 
     kinds = tuple(CATALOGUE.values())
     if markdown:
@@ -265,7 +265,7 @@ def types(
 
 
 def _print_type(kind: NodeType) -> None:
-    from dcnr.network import reference
+    from dcnr.model import reference
 
     own, more = reference.parameters(kind)
     facts = {
@@ -288,7 +288,7 @@ def _print_type(kind: NodeType) -> None:
 
 
 def _print_keys(keys: Iterable[Key]) -> None:
-    from dcnr.network import reference
+    from dcnr.model import reference
 
     print_table(
         ("key", "value", "default", "about"),

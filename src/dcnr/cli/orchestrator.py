@@ -70,7 +70,7 @@ def read_charters(path: Path | None) -> tuple[bytes, ...]:
     """The content of a charter file. Raises :class:`~dcnr.errors.ProtocolError`, ``OSError``."""
     if path is None:
         return ()
-    from dcnr.adapters.charters import from_file
+    from dcnr.system.charter_files import from_file
 
     return from_file(path.read_bytes())
 

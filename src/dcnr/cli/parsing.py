@@ -14,8 +14,8 @@ from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, parse_invite
 
 if TYPE_CHECKING:
-    from dcnr.network.analysed import Network
-    from dcnr.network.graph import Definition
+    from dcnr.model.graph import Definition
+    from dcnr.model.network import Network
     from dcnr.session.recipe import Optimizer
 
 PORT_MOST = 65535
@@ -128,15 +128,15 @@ def parse_names(text: str) -> tuple[str, ...]:
 
 def read_model(text: str) -> Definition | str:
     """The definition in a model file, or the same text if it is a name. Raises the errors of the file."""
-    from dcnr.adapters.yaml_network import load_network
     from dcnr.client.connect import is_network_file
+    from dcnr.model.io.yaml_file import load_network
 
     return load_network(Path(text)) if is_network_file(Path(text)) else text
 
 
 def read_network(file: Path) -> Network:
     """Read and analyse a model file, without rewrites."""
-    from dcnr.adapters.yaml_network import load_analysed
+    from dcnr.model.io.yaml_file import load_analysed
 
     if not file.is_file():
         raise UsageError(f"model file not found: {file}")

@@ -26,7 +26,7 @@ from dcnr.errors import NoCapacity, UsageError
 
 if TYPE_CHECKING:
     from dcnr.ids import PeerId, VNodeId
-    from dcnr.network.analysed import Network
+    from dcnr.model.network import Network
     from dcnr.orchestrator.placement.problem import Candidate, Problem, Stage
     from dcnr.protocol.messages import NodeInfo
     from dcnr.session.recipe import Recipe
@@ -45,8 +45,8 @@ SMALL_S = 5e-3
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
     """Read PNodes from a file: a list of entries with :data:`PNODES_KEYS`. Raises :class:`UsageError`."""
-    from dcnr.network.decoding import decoded
-    from dcnr.network.invisible import cleaned
+    from dcnr.model.file_encoding import decoded
+    from dcnr.model.invisible import cleaned
 
     try:
         text = decoded(file.read_bytes())
@@ -121,7 +121,7 @@ def as_candidate(info: NodeInfo) -> Candidate:
 def placement_problem(written: Network, run: Network, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
     """``written``: what ``run`` was made of; a PNode reads it."""
     from dcnr.config import LIMITS
-    from dcnr.network.compatibility import recorded, required
+    from dcnr.model.compatibility import recorded, required
     from dcnr.orchestrator.placement.problem import training_problem
 
     return training_problem(
@@ -160,10 +160,10 @@ def plan(
     Also shows how long a step would take, and how many bytes it would send between PNodes.
     """
     from dcnr.membership.names import Names
-    from dcnr.network.analysis import analyse
-    from dcnr.network.rewrite import TRAINING, rewritten
-    from dcnr.network.scores import predicts_tokens
-    from dcnr.orchestrator.audit.twins import paired
+    from dcnr.model.analysis import analyse
+    from dcnr.model.metrics import predicts_tokens
+    from dcnr.model.rewrite import TRAINING, rewritten
+    from dcnr.orchestrator.audit.pipeline.twins import paired
     from dcnr.orchestrator.placement.search import solve
     from dcnr.session.recipe import Recipe
 
@@ -251,8 +251,8 @@ def forecast(
     network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, Stage]
 ) -> dict[str, Any]:
     """The predictions for a placement. A stage time is that of one PNode, links included; placement minimises these."""
-    from dcnr.network.figures import tokens_per_row
-    from dcnr.network.memory import edge_bytes
+    from dcnr.model.memory import edge_bytes
+    from dcnr.model.statistics import tokens_per_row
 
     times = [stage.seconds for stage in stages.values()]
     slowest, count = max(times), recipe.microbatches
@@ -292,7 +292,7 @@ def forecast(
 def _shared(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
     """What PNodes would do that compute microbatches side by side. ``None``: none has room for the whole model. ``alone_s``: time of a
     microbatch with the placement."""
-    from dcnr.orchestrator.placement.sharing import shared
+    from dcnr.orchestrator.placement.data_parallel import shared
 
     if problem.twins or (sharing := shared(problem, SHARED_BITS)) is None:
         return None

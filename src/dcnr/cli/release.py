@@ -84,8 +84,8 @@ def print_releases(releases: Iterable[ReleaseInfo]) -> None:
 
 def warn_of_old_import(net: Client, release: Release) -> None:
     """Say if importing the release again could correct its chat prompts."""
-    from dcnr.adapters.text import load_tokenizer
-    from dcnr.serving.special_tokens import import_advice
+    from dcnr.data.text import load_tokenizer
+    from dcnr.inference.special_tokens import import_advice
     from dcnr.session.release import TOKENIZER_CONFIG
 
     if release.chat_template and release.reads and TOKENIZER_CONFIG not in release.generation:
@@ -95,7 +95,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 
 def print_release(info: ReleaseInfo) -> None:
-    from dcnr.serving.defaults import not_followed
+    from dcnr.inference.sampling_defaults import not_followed
     from dcnr.session.release import TOKENIZER_CONFIG
 
     release = info.release

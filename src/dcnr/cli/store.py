@@ -15,8 +15,8 @@ from dcnr.cli.show.output import EXIT_FAILURE, command, print_json, printable, s
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
 
 if TYPE_CHECKING:
-    from dcnr.mirroring.checking import Finding
     from dcnr.runtime.ports import Store
+    from dcnr.store.mirror.checking import Finding
 
 app = typer.Typer(help="Check, repair and compare stores.", no_args_is_help=True, rich_markup_mode=None)
 
@@ -69,14 +69,14 @@ def _usual_store(network: str | None) -> str:
 
 async def _open(url: str) -> Store:
     """A store that exists."""
-    from dcnr.adapters.store.opening import open_other
+    from dcnr.store.opening import open_other
 
     return await open_other(os.environ, url, False)
 
 
 async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Finding], set[str]]:
     """What was found, and the keys of what is not repaired."""
-    from dcnr.mirroring import checking
+    from dcnr.store.mirror import checking
 
     store = await _open(url)
     other = await _partner(store)
@@ -90,18 +90,18 @@ async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Find
 
 async def _partner(store: Store) -> Store | None:
     """The mirror of a store, or the store of a mirror."""
-    from dcnr.mirroring import marks
+    from dcnr.store.mirror import markers
 
-    source, url = await marks.source_of(store), await marks.mirror_of(store)
+    source, url = await markers.source_of(store), await markers.mirror_of(store)
     try:
-        if url and await marks.is_copy(mirror := await _open(url), await marks.stores_of(store)):
+        if url and await markers.is_copy(mirror := await _open(url), await markers.stores_of(store)):
             return mirror
         if not url and source is not None:
-            with suppress(marks.ContinuedElsewhere):  # It is a store of its own.
-                await marks.still_a_mirror(store)
+            with suppress(markers.ContinuedElsewhere):  # It is a store of its own.
+                await markers.still_a_mirror(store)
                 first = await _open(source.url)
-                return first if await marks.stores_of(first) == source.stores else None
-    except (StoreError, marks.ContinuedElsewhere) as error:
+                return first if await markers.stores_of(first) == source.stores else None
+    except (StoreError, markers.ContinuedElsewhere) as error:
         warn(f"no second store is used: {error}")
     return None
 
@@ -111,7 +111,7 @@ async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]
     import asyncio
     import time
 
-    from dcnr.mirroring.layout import hash_in
+    from dcnr.store.mirror.layout import hash_in
 
     states = {key: sha256 for key in keys if "/objects/" in key and (sha256 := hash_in(key))}
 
@@ -155,7 +155,7 @@ def compare(
     """List the sessions, datasets, releases, charters, members and exclusions in which two stores differ."""
     import asyncio
 
-    from dcnr.mirroring.comparing import differences
+    from dcnr.store.mirror.comparing import differences
 
     async def compared() -> dict[str, tuple[str, str]]:
         return await differences(await _open(first), await _open(second))

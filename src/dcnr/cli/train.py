@@ -199,7 +199,7 @@ def train(
     from dcnr.cli.show.display import follow_or_detach
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import Reading
-    from dcnr.network.node_type import PRECISIONS
+    from dcnr.model.node_type import PRECISIONS
     from dcnr.roles.client import check_reading
     from dcnr.session.recipe import Recipe, Schedule
     from dcnr.session.record import check_name

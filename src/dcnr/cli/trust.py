@@ -20,8 +20,8 @@ from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, Unknow
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.protocol.messages import CertificateInfo, NodeInfo
-    from dcnr.trust.answers import WrongAnswer
     from dcnr.trust.evidence import AnyEvidence, Opened
+    from dcnr.trust.responses import WrongAnswer
 
 app = typer.Typer(help="Whose PNodes a community trusts, and the evidence of wrong results.", no_args_is_help=True)
 
@@ -48,7 +48,7 @@ class Operator:
     """This person as an operator of the community. Raises :class:`Refused` for somebody else."""
 
     def __init__(self, net: Client) -> None:
-        from dcnr.adapters.charters import read_draft
+        from dcnr.system.charter_files import read_draft
         from dcnr.trust.operators import check_operator
 
         charters = read_draft(net.charters()).charters
@@ -298,8 +298,8 @@ def _check_credit(exported: Any, *, json: bool) -> None:
 def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
     """Compute the step or the answer again if that is possible here. Raises :class:`ComputeError`."""
     from dcnr.cli.processes.recomputing import answers
-    from dcnr.trust.answers import WrongAnswer
     from dcnr.trust.receipts import StoredState
+    from dcnr.trust.responses import WrongAnswer
     from dcnr.trust.sums import WrongSum
 
     if isinstance(evidence, WrongAnswer):
@@ -331,8 +331,8 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
 
 def _judge_answer(evidence: WrongAnswer, *, complete: bool, path: Path) -> dict[str, Any]:
     from dcnr.cli.processes.recomputing import answers
-    from dcnr.network.analysis import analyse
-    from dcnr.network.graph import from_canonical_json
+    from dcnr.model.analysis import analyse
+    from dcnr.model.graph import from_canonical_json
     from dcnr.roles.pnode import SERVING_THREADS
     from dcnr.roles.serving import threads_for
 
@@ -356,7 +356,7 @@ def _judge_answer(evidence: WrongAnswer, *, complete: bool, path: Path) -> dict[
 
 
 def _facts(opened: Opened) -> dict[str, Any]:
-    from dcnr.trust.answers import WrongAnswer
+    from dcnr.trust.responses import WrongAnswer
 
     if isinstance(opened.evidence, WrongAnswer):
         return {
@@ -378,8 +378,8 @@ def _facts(opened: Opened) -> dict[str, Any]:
 
 
 def _result_lines(opened: Opened, found: dict[str, Any]) -> list[str]:
-    from dcnr.trust.answers import WrongAnswer
     from dcnr.trust.evidence import Evidence
+    from dcnr.trust.responses import WrongAnswer
 
     evidence = opened.evidence
     if isinstance(evidence, WrongAnswer):

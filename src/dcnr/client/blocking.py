@@ -24,7 +24,7 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
 from dcnr.errors import UsageError
 from dcnr.ids import SessionId, VNodeId
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.protocol.messages import RowsRef
 from dcnr.session.events import SessionEvent
 

@@ -18,8 +18,8 @@ from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
 from dcnr.errors import InvalidNetwork, NoCapacity, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition, canonical_json, json_bytes
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.columns import Wanted

@@ -17,9 +17,9 @@ from dcnr.client.requests import Requests
 from dcnr.client.values import check_values
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable, UnknownName, UsageError
 from dcnr.ids import DatasetId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition
-from dcnr.network.node_type import integer
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.node_type import integer
 from dcnr.session.columns import Choice, Wanted, applied, made_of_several
 from dcnr.session.dataset import Column, Manifest, listed
 from dcnr.session.fit import columns_for, context_of, conversions

@@ -12,10 +12,10 @@ import numpy as np
 from dcnr.client.requests import Requests
 from dcnr.config import Limits
 from dcnr.errors import InvalidData, InvalidNetwork, NoCapacity, ProtocolError, UsageError
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition, InputSpec
-from dcnr.network.node_type import DTYPE_BYTES, TensorSpec
-from dcnr.network.types import nearest
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition, InputSpec
+from dcnr.model.node_type import DTYPE_BYTES, TensorSpec
+from dcnr.model.types import nearest
 from dcnr.protocol.messages import Forward, Forwarded, InlineTensor
 from dcnr.runtime.conversion import ROUNDING_REMEDY, exactly, standard
 from dcnr.runtime.tensors import as_array

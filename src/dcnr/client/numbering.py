@@ -7,7 +7,7 @@ from dataclasses import replace
 from dcnr.client.ports import Reading
 from dcnr.client.requests import Requests
 from dcnr.errors import CorruptObject, NotFound, UnknownName
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.session.columns import Choice, Wanted
 from dcnr.session.dataset import Manifest, tokenizer_key
 from dcnr.session.numbering import Learned, check_numbers

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from dcnr.ids import VNodeId
-from dcnr.network.graph import Definition
+from dcnr.inference.detokenizer import Tokenizer as Tokenizer
+from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
-from dcnr.serving.detokenizer import Tokenizer as Tokenizer
 from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
 

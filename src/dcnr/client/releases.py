@@ -13,9 +13,9 @@ from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
 from dcnr.errors import NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import Sha256, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import canonical_json
-from dcnr.network.rewrite import TRAINING, rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.dataset import TokenizerRef, tokenizer_key

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import NetworkId, PeerId
-from dcnr.network.graph import Definition, from_canonical_json
+from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release
 

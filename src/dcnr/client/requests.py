@@ -7,19 +7,19 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Self
 
-from dcnr.client.answers import Answers
+from dcnr.client.inference import Answers
 from dcnr.client.orchestrators import Orchestrators, Reply
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import InvalidData, NotFound, Refused, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
+from dcnr.inference.detokenizer import Detokenizer, begins_text
+from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.inference.special_tokens import end_tokens
 from dcnr.membership.invite import Invite
-from dcnr.network.graph import Definition, from_canonical_json
+from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
 from dcnr.protocol.registration import Signed
-from dcnr.serving.defaults import own_sampling
-from dcnr.serving.detokenizer import Detokenizer, begins_text
-from dcnr.serving.special_tokens import end_tokens
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous

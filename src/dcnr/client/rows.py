@@ -11,8 +11,8 @@ from dcnr.client.numbering import learned
 from dcnr.client.ports import Toolkit
 from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UsageError
-from dcnr.network.graph import Definition
-from dcnr.network.types import nearest
+from dcnr.model.graph import Definition
+from dcnr.model.types import nearest
 from dcnr.session.columns import Data, Wanted, applied, missing
 from dcnr.session.dataset import Column, listed
 from dcnr.session.numbering import Learned

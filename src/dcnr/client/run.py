@@ -16,9 +16,9 @@ from dcnr.client.validation import Validation
 from dcnr.client.weights import AsyncWeights
 from dcnr.errors import NotFound, ProtocolError, Refused, SessionFailed, Unavailable, UnknownName, UsageError
 from dcnr.ids import SessionId, VNodeId
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import from_canonical_json
-from dcnr.network.scores import is_entropy, perplexity
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.model.metrics import is_entropy, perplexity
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import SessionFiles
 from dcnr.session.checkpoint import Manifest

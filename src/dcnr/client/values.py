@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from dcnr.errors import InvalidData
-from dcnr.network.analysed import Network
-from dcnr.network.graph import Definition
-from dcnr.network.scores import classes
-from dcnr.network.types import CATALOGUE
+from dcnr.model.graph import Definition
+from dcnr.model.metrics import classes
+from dcnr.model.network import Network
+from dcnr.model.types import CATALOGUE
 from dcnr.session.columns import Pairs, applied
 from dcnr.session.dataset import Manifest, shard_key
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import Definition
-from dcnr.network.rewrite import as_nodes, rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.network import Network
+from dcnr.model.rewrite import as_nodes, rewritten
 from dcnr.session.state_format import OPENING_BYTES_MOST, weights_only
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from dcnr.membership.identity import (
     read_record,
     sign,
 )
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.trust.charter import Charter, Charters
 

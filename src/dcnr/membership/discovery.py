@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.ids import PeerId
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 
 REMEMBERED = "peers.json"
 """Key in the home."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol.registration import Signed
 from dcnr.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.trust.signatures import Signer as Signer

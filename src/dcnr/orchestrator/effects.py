@@ -38,7 +38,7 @@ from dcnr.machine import (
 from dcnr.membership.community import ENTRY, Community
 from dcnr.membership.identity import Signer, Verify, sign
 from dcnr.membership.roster import Roster
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.session.phase import OnPhase
 from dcnr.protocol import messages as m

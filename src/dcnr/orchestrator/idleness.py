@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
-from dcnr.network.types import fewer
+from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import trusts
-from dcnr.orchestrator.contributing.eligibility import missing_software
+from dcnr.orchestrator.data_parallel.eligibility import missing_software
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import ENDED, Phase
 

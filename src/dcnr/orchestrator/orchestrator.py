@@ -45,22 +45,22 @@ from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import Draws
+from dcnr.orchestrator.audit.inference import AnswerAudits
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.homes import Homes
-from dcnr.orchestrator.ownership.beats import Beats
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.ownership.leases import Beats
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.followers import Followers
-from dcnr.orchestrator.serving.answer_audits import AnswerAudits
-from dcnr.orchestrator.serving.models import ServedModels
-from dcnr.orchestrator.serving.serving import Serving
 from dcnr.orchestrator.session.phase import OnPhase
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m

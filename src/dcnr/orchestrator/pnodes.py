@@ -16,10 +16,10 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.idleness import why_idle
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.naming import find_id
-from dcnr.orchestrator.serving.models import ServedModels
-from dcnr.orchestrator.serving.serving import Serving
 from dcnr.orchestrator.session.phase import Phase
 from dcnr.protocol import messages as m
 

@@ -6,7 +6,7 @@ import json
 from contextlib import suppress
 
 from dcnr.machine import Effect, Persist
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import stores_in
 from dcnr.session.log import signed_from_json, signed_to_json

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from dcnr.flow import Asked
 from dcnr.ids import Epoch, PeerId, SessionId
 from dcnr.machine import Effect, Persist, Send
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 
 FENCE = "fence.json"

@@ -12,9 +12,9 @@ from typing import TypeVar
 from dcnr.config import Limits
 from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary
 from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
-from dcnr.pnode.contributors import Contributors
-from dcnr.pnode.servings import Servings
-from dcnr.pnode.tickets import Hosts
+from dcnr.pnode.data_parallel.sessions import Contributors
+from dcnr.pnode.hosting.tickets import Hosts
+from dcnr.pnode.inference.replicas import Servings
 from dcnr.protocol import messages as m
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from dcnr.config import Limits
 from dcnr.ids import SessionId
 from dcnr.machine import Effect, Emit, Exit, Instant, Send
+from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import Links
-from dcnr.pnode.tickets import Hosts
 from dcnr.protocol import messages as m
 
 

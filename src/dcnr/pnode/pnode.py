@@ -48,19 +48,19 @@ from dcnr.membership.identity import sign
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.continuation import Continuation
-from dcnr.pnode.contributors import Contributors
+from dcnr.pnode.data_parallel.group import Group
+from dcnr.pnode.data_parallel.local_step import Identity
+from dcnr.pnode.data_parallel.sessions import Contributors
+from dcnr.pnode.data_parallel.worker_process import Processes
 from dcnr.pnode.fence import FENCE, Fence
-from dcnr.pnode.group import Group
 from dcnr.pnode.home import HomeCollector
-from dcnr.pnode.inputs import answer_to
+from dcnr.pnode.hosting.tickets import Hosts
+from dcnr.pnode.inference.replicas import Servings
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.leaving import Leaving
 from dcnr.pnode.links import Links
-from dcnr.pnode.process import Processes
-from dcnr.pnode.rounds import Identity
-from dcnr.pnode.servings import Servings
+from dcnr.pnode.pipeline.inputs import answer_to
 from dcnr.pnode.tasks import handles_of
-from dcnr.pnode.tickets import Hosts
 from dcnr.pnode.worker import Worker
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Handle, TensorRef
-from dcnr.network.analysed import Network, Segment
+from dcnr.model.network import Network, Segment
 from dcnr.protocol.messages import Deviation, MetricValue
 from dcnr.session.recipe import Recipe
 from dcnr.trust.bounds import Measure

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from dcnr.config import Limits
 from dcnr.ids import SessionId
 from dcnr.machine import Compute, Effect, Instant
-from dcnr.pnode.host import Host
+from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.jobs import Ids, Job
 
 _SESSIONS_KEPT = 64

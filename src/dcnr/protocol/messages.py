@@ -26,17 +26,6 @@ from dcnr.ids import (
     VNodeId,
 )
 from dcnr.machine import TensorRef
-from dcnr.protocol.answering import AnswerAudited as AnswerAudited
-from dcnr.protocol.answering import Answered as Answered
-from dcnr.protocol.answering import AnswerReported as AnswerReported
-from dcnr.protocol.answering import Ask as Ask
-from dcnr.protocol.answering import AuditAnswer as AuditAnswer
-from dcnr.protocol.answering import FollowReplicas as FollowReplicas
-from dcnr.protocol.answering import Replica as Replica
-from dcnr.protocol.answering import Replicas as Replicas
-from dcnr.protocol.answering import ReportAnswer as ReportAnswer
-from dcnr.protocol.answering import Sampling as Sampling
-from dcnr.protocol.answering import TokenLogprobs as TokenLogprobs
 from dcnr.protocol.auditing import AuditTally as AuditTally
 from dcnr.protocol.auditing import Compare as Compare
 from dcnr.protocol.auditing import Compared as Compared
@@ -52,23 +41,16 @@ from dcnr.protocol.auditing import Receipt as Receipt
 from dcnr.protocol.auditing import Settled as Settled
 from dcnr.protocol.auditing import Unaudited as Unaudited
 from dcnr.protocol.auditing import Unusual as Unusual
-from dcnr.protocol.contributing import Computed as Computed
-from dcnr.protocol.contributing import Contribute as Contribute
-from dcnr.protocol.contributing import Contribution as Contribution
-from dcnr.protocol.contributing import ContributorState as ContributorState
-from dcnr.protocol.contributing import Gather as Gather
-from dcnr.protocol.contributing import Published as Published
-from dcnr.protocol.contributing import StepContribution as StepContribution
-from dcnr.protocol.contributing import Sum as Sum
-from dcnr.protocol.contributing import Weights as Weights
-from dcnr.protocol.contributing import Work as Work
-from dcnr.protocol.exchanging import Addition as Addition
-from dcnr.protocol.exchanging import Exchange as Exchange
-from dcnr.protocol.exchanging import Exchanged as Exchanged
-from dcnr.protocol.exchanging import Outcome as Outcome
-from dcnr.protocol.exchanging import Slice as Slice
-from dcnr.protocol.exchanging import Summand as Summand
-from dcnr.protocol.exchanging import Transfer as Transfer
+from dcnr.protocol.data_parallel import Computed as Computed
+from dcnr.protocol.data_parallel import Contribute as Contribute
+from dcnr.protocol.data_parallel import Contribution as Contribution
+from dcnr.protocol.data_parallel import ContributorState as ContributorState
+from dcnr.protocol.data_parallel import Gather as Gather
+from dcnr.protocol.data_parallel import Published as Published
+from dcnr.protocol.data_parallel import StepContribution as StepContribution
+from dcnr.protocol.data_parallel import Sum as Sum
+from dcnr.protocol.data_parallel import Weights as Weights
+from dcnr.protocol.data_parallel import Work as Work
 from dcnr.protocol.frames import Direction as Direction
 from dcnr.protocol.frames import FrameStatus as FrameStatus
 from dcnr.protocol.gossip import AgedRecord as AgedRecord
@@ -80,6 +62,17 @@ from dcnr.protocol.gossip import PeerVersions as PeerVersions
 from dcnr.protocol.gossip import Probe as Probe
 from dcnr.protocol.gossip import ProbeAnswer as ProbeAnswer
 from dcnr.protocol.gossip import WantRecords as WantRecords
+from dcnr.protocol.inference import AnswerAudited as AnswerAudited
+from dcnr.protocol.inference import Answered as Answered
+from dcnr.protocol.inference import AnswerReported as AnswerReported
+from dcnr.protocol.inference import Ask as Ask
+from dcnr.protocol.inference import AuditAnswer as AuditAnswer
+from dcnr.protocol.inference import FollowReplicas as FollowReplicas
+from dcnr.protocol.inference import Replica as Replica
+from dcnr.protocol.inference import Replicas as Replicas
+from dcnr.protocol.inference import ReportAnswer as ReportAnswer
+from dcnr.protocol.inference import Sampling as Sampling
+from dcnr.protocol.inference import TokenLogprobs as TokenLogprobs
 from dcnr.protocol.joining import BlockPeer as BlockPeer
 from dcnr.protocol.joining import CharterPublished as CharterPublished
 from dcnr.protocol.joining import CommunityNews as CommunityNews
@@ -148,6 +141,13 @@ from dcnr.protocol.reporting import TaskFailed as TaskFailed
 from dcnr.protocol.reporting import TicketAnswer as TicketAnswer
 from dcnr.protocol.reporting import Updated as Updated
 from dcnr.protocol.reporting import Withdrawn as Withdrawn
+from dcnr.protocol.shards import Addition as Addition
+from dcnr.protocol.shards import Exchange as Exchange
+from dcnr.protocol.shards import Exchanged as Exchanged
+from dcnr.protocol.shards import Outcome as Outcome
+from dcnr.protocol.shards import Slice as Slice
+from dcnr.protocol.shards import Summand as Summand
+from dcnr.protocol.shards import Transfer as Transfer
 from dcnr.protocol.trusting import CertificateInfo as CertificateInfo
 from dcnr.protocol.trusting import CertificateList as CertificateList
 from dcnr.protocol.trusting import Certified as Certified
@@ -472,7 +472,7 @@ class Refusal(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateNetwork(Message):
     definition: bytes
-    """Canonical JSON (``dcnr.network.graph.canonical_json``)."""
+    """Canonical JSON (``dcnr.model.graph.canonical_json``)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

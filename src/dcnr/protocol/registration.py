@@ -45,7 +45,7 @@ class Capabilities(Message):
     """Digest of its node types as the first release makes it: orchestrators of that release compare it."""
     hostname: str = ""
     node_types: tuple[str, ...] = ()
-    """Marks of its node types (:mod:`dcnr.network.compatibility`); none = a PNode of the first release."""
+    """Marks of its node types (:mod:`dcnr.model.compatibility`); none = a PNode of the first release."""
     features: tuple[str, ...] = ()
     """What it can do of ``dcnr.session.recipe.FEATURES``."""
     data_from: tuple[str, ...] = ()

@@ -12,11 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.adapters.files import community_of
-from dcnr.adapters.grpc.client import OrchestratorClient
-from dcnr.adapters.grpc.data_client import DataClient
-from dcnr.adapters.grpc.transport import PlainChannels
-from dcnr.adapters.yaml_network import load_network
 from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
@@ -26,16 +21,21 @@ from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import Invite, is_invite, parse_invite
-from dcnr.network.builder import Graph
+from dcnr.model.builder import Graph
+from dcnr.model.io.yaml_file import load_network
 from dcnr.protocol.messages import Answered, Ask, GetStatus, RowsRef, Status
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.session.dataset import Manifest, tokenizer_key
+from dcnr.system.files import community_of
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.transport import PlainChannels
 
 if TYPE_CHECKING:
-    from dcnr.adapters.grpc.credentials import Security
-    from dcnr.adapters.grpc.tunnels import Tunnels
-    from dcnr.adapters.remote.files import Files
-    from dcnr.adapters.tables.series import TableOptions
+    from dcnr.data.remote.files import Files
+    from dcnr.data.tables.series import TableOptions
+    from dcnr.transport.grpc.credentials import Security
+    from dcnr.transport.grpc.tunnels import Tunnels
 
 
 class NumpyDataClient(DataClient):
@@ -72,7 +72,7 @@ class NumpyDataClient(DataClient):
 
     def _answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
         if self._tunnels is None and any("/" in address for address in addresses):  # Only others reach it directly.
-            from dcnr.adapters.grpc.tunnels import Tunnels
+            from dcnr.transport.grpc.tunnels import Tunnels
 
             self._tunnels = Tunnels(self._routed, LIMITS)
             self._tunnels.orchestrator = lambda _: self._orchestrator
@@ -96,7 +96,7 @@ class NumpyDataClient(DataClient):
 def check_reading(source: Sequence[str], reading: Reading) -> None:
     """Check paths and options before a network is contacted or data are read. Raises :class:`UsageError` for wrong options,
     and :class:`~dcnr.errors.UnknownName` for a path or glob without files."""
-    from dcnr.adapters import text
+    from dcnr.data import text
 
     _table_options(reading)
     text.check_options(reading.tokenizer, reading.invalid_utf8)
@@ -105,7 +105,7 @@ def check_reading(source: Sequence[str], reading: Reading) -> None:
 
 
 def _table_options(reading: Reading) -> TableOptions:
-    from dcnr.adapters.tables.series import TableOptions
+    from dcnr.data.tables.series import TableOptions
 
     return TableOptions(
         dtypes=reading.dtypes,
@@ -119,10 +119,10 @@ def _table_options(reading: Reading) -> TableOptions:
 
 def _prepare(source: DataSource, reading: Reading, progress: Progress, *, data_from: Sequence[str] = ()) -> Prepared:
     # Load the tokenizers library only when data are added.
-    from dcnr.adapters import text
-    from dcnr.adapters.remote.in_place import in_place
-    from dcnr.adapters.tables.prepare import prepare_columns, prepare_tables, table_of
-    from dcnr.adapters.tables.series import TableOptions
+    from dcnr.data import text
+    from dcnr.data.remote.in_place import in_place
+    from dcnr.data.tables.prepare import prepare_columns, prepare_tables, table_of
+    from dcnr.data.tables.series import TableOptions
     from dcnr.dataservice.file_kinds import is_table
     from dcnr.dataservice.preparation import VALIDATION_SPLIT, with_validation
     from dcnr.roles.process import open_sources
@@ -202,13 +202,13 @@ def _tokenizer_file(prepared: PreparedDataset) -> Iterator[str]:
 
 
 def _read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseColumns) -> Mapping[str, Any]:
-    from dcnr.adapters.tables.rows import read_rows
+    from dcnr.data.tables.rows import read_rows
 
     return read_rows(path, labels, choose)
 
 
 def _load_tokenizer(data: bytes) -> Tokenizer:
-    from dcnr.adapters import text
+    from dcnr.data import text
 
     return text.load_tokenizer(data)
 

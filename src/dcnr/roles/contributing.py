@@ -1,4 +1,4 @@
-"""The process that computes microbatches and updates of one session (:mod:`dcnr.pnode.model_tasks`) for its PNode.
+"""The process that computes microbatches and updates of one session (:mod:`dcnr.pnode.data_parallel.tasks`) for its PNode.
 
 ``python -m dcnr.roles.contributing THREADS KERNELS HOME``, with ``best`` or ``portable`` kernels. It is a process of its own, because all who
 share the microbatches of a session must compute the same bits: whatever the threads of the PNode, here each microbatch has one. It ends when
@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 from dcnr.config import LIMITS
 from dcnr.machine import Computed, TensorRef
-from dcnr.pnode import model_tasks
+from dcnr.pnode.data_parallel import tasks
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Executor, MemberCalls, Parcel, TensorTable
 from dcnr.runtime.worker import outcome
@@ -80,10 +80,10 @@ class _Worker:
                 if self._waiting.pop(task, None) is not None:
                     self._tell(frames.END, task, _failure("cancelled"))
                 continue
-            what = self._waiting[task] = model_tasks.unpack(data, self._keep)
-            if isinstance(what, model_tasks.Open):  # In a group, most of them wait for other machines.
+            what = self._waiting[task] = tasks.unpack(data, self._keep)
+            if isinstance(what, tasks.Open):  # In a group, most of them wait for other machines.
                 self._have_threads(what.window)
-            (self._microbatches if isinstance(what, model_tasks.Microbatch) else self._others).put(task)
+            (self._microbatches if isinstance(what, tasks.Microbatch) else self._others).put(task)
         os._exit(0)
 
     def _keep(self, shape: tuple[int, ...], dtype: str, data: memoryview) -> TensorRef:
@@ -102,12 +102,12 @@ class _Worker:
         if what is None:
             return False
         done = outcome(self._executor, task, what)
-        if isinstance(what, model_tasks.Microbatch):
+        if isinstance(what, tasks.Microbatch):
             for column in what.columns:
                 self._table.release(column.handle)
-        closed = isinstance(what, model_tasks.Close)
+        closed = isinstance(what, tasks.Close)
         if isinstance(done, Computed):
-            self._tell(frames.STATE if closed else frames.DATA, task, model_tasks.pack(done.result, self._view))
+            self._tell(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
         else:
             self._tell(frames.END, task, _failure(done.reason, done.vnode or ""))
         return closed
@@ -130,15 +130,15 @@ def main() -> int:
     threads, kernels, home = sys.argv[1:]
     with os.fdopen(os.dup(1), "wb") as told:
         os.dup2(2, 1)  # What libraries print must not come between the results.
-        from dcnr.adapters import node_packages
-        from dcnr.adapters.torch import environment
+        from dcnr.compute import environment
+        from dcnr.model.io import node_packages
 
         environment.prepare(1, portable=kernels == PORTABLE, forked=True)
-        from dcnr.adapters.files import HomeObjects
-        from dcnr.adapters.torch.backend import TorchBackend
-        from dcnr.adapters.torch.contributing import ModelExecutor
+        from dcnr.compute.backend import TorchBackend
+        from dcnr.compute.data_parallel.executor import ModelExecutor
         from dcnr.roles.group import connect
         from dcnr.runtime.tensors import CountedTable
+        from dcnr.system.files import HomeObjects
 
         node_packages.install()
         table = CountedTable(TorchBackend())

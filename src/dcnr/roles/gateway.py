@@ -15,7 +15,7 @@ from dcnr.roles.process import host_of, is_loopback, process_in, supervised
 from dcnr.roles.web import address_of, listening, server_of
 
 if TYPE_CHECKING:
-    from dcnr.adapters.http.entrance import Access
+    from dcnr.gateway.middleware import Access
 
 
 def run_gateway(
@@ -35,7 +35,7 @@ def run_gateway(
     only it is served. ``origins``: web pages that may call the API. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready`` is called with the address, unless this is a child of `dcnr up`. Raises :class:`AddressInUse` and
     :class:`Unavailable`.
     """
-    from dcnr.adapters.http.entrance import Access
+    from dcnr.gateway.middleware import Access
 
     with process_in(home, quiet=True), listening(listen) as listener:
         host = host_of(listen)
@@ -62,9 +62,9 @@ async def _serve(
     precision: str,
     ready: Callable[[], None],
 ) -> None:
-    from dcnr.adapters.chat.templates import ChatTemplates
-    from dcnr.adapters.http.application import application
-    from dcnr.client.watching.watch import Watch
+    from dcnr.client.dashboard.watch import Watch
+    from dcnr.gateway.application import application
+    from dcnr.gateway.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
     from dcnr.roles.text_models import TextModels
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from dcnr.network.builder import Graph
+from dcnr.model.builder import Graph
 
 
 def _to_yaml(graph: Graph) -> str:
     """The model file of this graph."""
-    from dcnr.adapters.yaml_network import dump_network
+    from dcnr.model.io.yaml_file import dump_network
 
     return dump_network(graph.definition())
 
 
 def _to_torch(graph: Graph, seed: int = 0) -> Any:
     """This graph as a plain ``torch.nn.Module`` with the initial weights of a session with ``seed``."""
-    from dcnr.adapters.torch.module import to_torch
+    from dcnr.compute.module import to_torch
 
     return to_torch(graph.definition(), seed, graph.input_names)
 

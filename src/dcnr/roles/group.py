@@ -22,8 +22,8 @@ from dcnr.protocol.messages import Capabilities
 from dcnr.roles.process import Restart, end_process, process_in
 
 if TYPE_CHECKING:
-    from dcnr.adapters.grpc.group import Leader
     from dcnr.runtime.ports import MemberCalls, Parcel
+    from dcnr.transport.grpc.group import Leader
 
 SECRET = "group.secret"
 """The file in the home of a leader. Without it, the next start has a new secret."""
@@ -37,9 +37,9 @@ async def lead(
     tell: Callable[[str], None],
 ) -> Leader:
     """Accept members at an address, and tell the volunteer how they join. Raises :class:`~dcnr.errors.AddressInUse`."""
-    from dcnr.adapters.grpc.group import Leader, Secret
-    from dcnr.network.memory import mb
+    from dcnr.model.memory import mb
     from dcnr.runtime.keys import open_secret
+    from dcnr.transport.grpc.group import Leader, Secret
 
     def told(members: tuple[Member, ...]) -> None:
         lent = sum(member.memory_bytes for member in members)
@@ -57,8 +57,8 @@ async def lead(
 
 def connect(home: Path, address: str) -> MemberCalls:
     """For the computing process of the leader with this home."""
-    from dcnr.adapters.grpc.group import PartClient, Secret
     from dcnr.runtime.keys import open_secret
+    from dcnr.transport.grpc.group import PartClient, Secret
 
     return PartClient(Secret(open_secret(home / SECRET)), address)
 
@@ -89,10 +89,10 @@ def run_member(
     with process_in(home, quiet=True):
         own = measure_capabilities(1, memory_bytes, portable)  # Each microbatch has one thread.
         own = replace(own, threads=threads, gflops=threads * own.gflops)
-        from dcnr.adapters.grpc.group import Secret, lend
-        from dcnr.adapters.torch.remote_part import LentPart
-        from dcnr.network.memory import mb
+        from dcnr.compute.data_parallel.remote_partition import LentPart
+        from dcnr.model.memory import mb
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
+        from dcnr.transport.grpc.group import Secret, lend
 
         shown, part, waits = Secret(secret), LentPart(tell), False
 

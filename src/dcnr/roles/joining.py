@@ -9,10 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.adapters.charters import open_envelope, seal
-from dcnr.adapters.files import community_of
-from dcnr.adapters.grpc.client import OrchestratorClient
-from dcnr.adapters.grpc.credentials import Security
 from dcnr.config import LIMITS
 from dcnr.errors import AlreadyExists, DCNRError, NotAdmitted, NotFound, ProtocolError, Unavailable, UsageError
 from dcnr.membership.community import COMMUNITY, Admission, Community, Remembered, recall
@@ -26,11 +22,15 @@ from dcnr.orchestrator.community.admissions import charter_key, decision_key
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.runtime.durable import replace_whole
 from dcnr.runtime.keys import open_key, verify
+from dcnr.system.charter_files import open_envelope, seal
+from dcnr.system.files import community_of
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.charter import Charter, Charters, id_of
 
 if TYPE_CHECKING:
-    from dcnr.adapters.files import HomeFolder
     from dcnr.runtime.ports import Store
+    from dcnr.system.files import HomeFolder
 
 logger = logging.getLogger(__name__)
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import json
 
-from dcnr.adapters.files import HomeFolder
 from dcnr.errors import UsageError
-from dcnr.mirroring import marks
-from dcnr.mirroring.objects import listed
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.runtime.ports import Store
 from dcnr.session.lineage import Lineage
+from dcnr.store.mirror import markers
+from dcnr.store.mirror.objects import listed
+from dcnr.system.files import HomeFolder
 
 _KEY = "last-store.json"
 
 
 async def remember(folder: HomeFolder, store: Store, lineage: Lineage) -> None:
     """Note the store on which the orchestrator starts."""
-    mirror = await marks.mirror_of(store)
+    mirror = await markers.mirror_of(store)
     note = json_bytes({"url": store.url, "id": lineage.stores[-1], "mirror": mirror})
     if mirror or lineage.continued:
         folder.persist(_KEY, note)
@@ -32,7 +32,7 @@ async def refuse_if_replaced(folder: HomeFolder, store: Store) -> None:
         url, identity, mirror = last["url"], last["id"], last["mirror"]
     except (ValueError, TypeError, KeyError):
         return
-    if identity in await marks.stores_of(store) or await listed(store):
+    if identity in await markers.stores_of(store) or await listed(store):
         return
     if url != store.url:
         advice = f"this orchestrator last used another one. Go on with --store {url}"

@@ -10,18 +10,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from dcnr.adapters.grpc.client import OrchestratorClient
-from dcnr.adapters.grpc.credentials import Security
-from dcnr.adapters.torch.misbehaving import MisbehavingExecutor
+from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import TensorRef
-from dcnr.pnode.kinds import MISLABELLED, TEXTS, TIMED
-from dcnr.pnode.misbehaving import Misbehaviour, wrong_gradient
-from dcnr.pnode.model_tasks import Microbatch
+from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
+from dcnr.pnode.audit.misbehaviors import MISLABELLED, TEXTS, TIMED
+from dcnr.pnode.data_parallel.tasks import Microbatch
 from dcnr.protocol.messages import ListNodes, NodeList, RowsRef
 from dcnr.runtime.ports import Content, Executor, ObjectTransfer, TensorTable
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.credentials import Security
 
 logger = logging.getLogger(__name__)
 

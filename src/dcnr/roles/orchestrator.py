@@ -32,12 +32,12 @@ from dcnr.roles.process import (
 )
 
 if TYPE_CHECKING:
-    from dcnr.adapters.files import HomeFolder
-    from dcnr.adapters.grpc.credentials import Security
-    from dcnr.adapters.grpc.links import LinkHub
-    from dcnr.adapters.port_mapping import PortMapper
-    from dcnr.mirroring.mirror import Mirror
     from dcnr.runtime.ports import ClientCalls, EventSink
+    from dcnr.store.mirror.mirror import Mirror
+    from dcnr.system.files import HomeFolder
+    from dcnr.transport.grpc.credentials import Security
+    from dcnr.transport.grpc.links import LinkHub
+    from dcnr.transport.port_mapping import PortMapper
 
 logger = logging.getLogger(__name__)
 
@@ -113,17 +113,11 @@ async def _orchestrator(
 ) -> int:
     import psutil
 
-    from dcnr.adapters import clock
-    from dcnr.adapters.grpc.relay import Relay
-    from dcnr.adapters.grpc.transport import refuses
-    from dcnr.adapters.port_mapping import PortMapper
-    from dcnr.adapters.remote.tables import RemoteTables
-    from dcnr.adapters.sampling import SamplingExecutor
-    from dcnr.adapters.store.opening import mirror_url, open_other, open_store
+    from dcnr.data.remote.tables import RemoteTables
     from dcnr.dataservice.service import DataService
-    from dcnr.mirroring import starting
+    from dcnr.inference.numpy_sampler import SamplingExecutor
     from dcnr.orchestrator.orchestrator import OrchestratorMachine
-    from dcnr.orchestrator.ownership.beats import beat_key, last_start
+    from dcnr.orchestrator.ownership.leases import beat_key, last_start
     from dcnr.orchestrator.placement.search import solve
     from dcnr.roles import last_store
     from dcnr.roles.joining import has_charter
@@ -132,6 +126,12 @@ async def _orchestrator(
     from dcnr.runtime.tensors import CountedTable, NumpyBackend
     from dcnr.runtime.worker import ThreadWorker
     from dcnr.session.dataset import shard_key
+    from dcnr.store.mirror import starting
+    from dcnr.store.opening import mirror_url, open_other, open_store
+    from dcnr.system import clock
+    from dcnr.transport.grpc.relay import Relay
+    from dcnr.transport.grpc.transport import refuses
+    from dcnr.transport.port_mapping import PortMapper
 
     secret = secrets.token_bytes(_SECRET_BYTES)
     driver = Driver(CountedTable(NumpyBackend()), LIMITS)
@@ -162,8 +162,8 @@ async def _orchestrator(
     if founding is None and not insecure and await has_charter(store):
         founding = _Founding(charters=(), commands="127.0.0.1:0")
     if founding is not None:
-        from dcnr.adapters.grpc.credentials import Security
         from dcnr.roles.joining import found_or_find, presence, record_of
+        from dcnr.transport.grpc.credentials import Security
 
         community = await found_or_find(store, folder, client_key(), founding.charters)
         security = Security(signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate)
@@ -302,7 +302,7 @@ def _on_lan(security: Security | None, hub: LinkHub) -> contextlib.AbstractAsync
     # Whoever finds a closed community needs an invite anyway, so its orchestrator does not ask for the library.
     if not security.community.charter.open and importlib.util.find_spec("zeroconf") is None:
         return contextlib.nullcontext()
-    from dcnr.adapters.lan import announced
+    from dcnr.transport.lan import announced
 
     return announced(security.community.id, security.community.charter.name, hub.descriptor.addresses)
 

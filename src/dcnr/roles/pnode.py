@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from dcnr.adapters.torch.environment import measure_kernels
+from dcnr.compute.environment import measure_kernels
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
@@ -43,14 +43,14 @@ from dcnr.roles.volunteer import Narrator, Page, Volunteer
 from dcnr.runtime.machine_name import alias
 
 if TYPE_CHECKING:
-    from dcnr.adapters.files import HomeFolder
-    from dcnr.adapters.grpc.data_client import DataClient
-    from dcnr.adapters.grpc.links import LinkHub
-    from dcnr.adapters.store.folder import FolderStore
     from dcnr.membership.invite import Invite
     from dcnr.membership.reachability import Verdict
     from dcnr.runtime.driver import Driver
     from dcnr.runtime.ports import EventSink, ObjectTransfer, TensorTable
+    from dcnr.store.folder import FolderStore
+    from dcnr.system.files import HomeFolder
+    from dcnr.transport.grpc.data_client import DataClient
+    from dcnr.transport.grpc.links import LinkHub
 
 logger = logging.getLogger(__name__)
 
@@ -107,7 +107,7 @@ def run_pnode(
     ``upload_bytes_per_s``: limit for sending objects; ``up_bytes_per_s`` and ``down_bytes_per_s``: for everything that it sends and
     receives. ``data_from``: hosts from which rows of tables are read directly. ``relay``: other peers may use it as a relay.
     ``tell`` is called with a sentence whenever it does something else than before. ``misbehave``: in these ways
-    (:data:`dcnr.pnode.misbehaving.KINDS`); the process ends if the charter does not declare a test network. ``store``: folder of the
+    (:data:`dcnr.pnode.audit.misbehaving.KINDS`); the process ends if the charter does not declare a test network. ``store``: folder of the
     network's store on this machine, to and from which states are copied directly. ``low_priority``: leave the processor to
     other programs that need it. ``name``: what others call this machine (:mod:`dcnr.membership.names`). ``serving_threads``: for
     answers to questions, at most; 0 = one for each core. ``lead``: the address at which it accepts the members of a group
@@ -117,9 +117,9 @@ def run_pnode(
 
     Raises :class:`AddressInUse`, :class:`UsageError`, :class:`Unavailable` (home), and :class:`NotAdmitted`.
     """
-    from dcnr.adapters.store.nearby import open_nearby
-    from dcnr.adapters.torch import environment
+    from dcnr.compute import environment
     from dcnr.membership.names import check_machine_name, invented
+    from dcnr.store.nearby import open_nearby
 
     check_machine_name(name)
     restart = Restart(restart_with)
@@ -232,35 +232,35 @@ class _PNode:
 
 async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities, sink: EventSink) -> tuple[int, str]:
     """Returns the exit code, and the reason if the process has to start again."""
-    from dcnr.adapters.grpc.client import OrchestratorClient
-    from dcnr.adapters.grpc.data_client import DataClient
-    from dcnr.adapters.grpc.link import Pace
-    from dcnr.adapters.grpc.relay import Relay
-    from dcnr.adapters.port_mapping import PortMapper
-    from dcnr.adapters.store.nearby import NearbyTransfer
-    from dcnr.adapters.torch import environment
-    from dcnr.adapters.torch.backend import TorchBackend
-    from dcnr.adapters.torch.executor import TorchExecutor
+    from dcnr.compute import environment
+    from dcnr.compute.backend import TorchBackend
+    from dcnr.compute.executor import TorchExecutor
     from dcnr.dataservice.pacer import Pacer
     from dcnr.dataservice.shelf import Shelf, WithholdingShelf
+    from dcnr.inference.processes import PROGRAM, ServingProcesses
     from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member
     from dcnr.membership.identity import sign
     from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, whom_to_ask
-    from dcnr.pnode import model_tasks
+    from dcnr.pnode.audit.misbehaving import announced
+    from dcnr.pnode.audit.misbehaviors import WITHHELD
     from dcnr.pnode.continuation import CONTINUATION
+    from dcnr.pnode.data_parallel import tasks as model_tasks
     from dcnr.pnode.fence import FENCE
-    from dcnr.pnode.kinds import WITHHELD
-    from dcnr.pnode.misbehaving import announced
     from dcnr.pnode.pnode import PNodeMachine
     from dcnr.roles.group import lead
     from dcnr.runtime.driver import Driver, Ports
     from dcnr.runtime.forks import FORK_SERVERS
     from dcnr.runtime.process_worker import PROGRAM as COMPUTING
     from dcnr.runtime.process_worker import ProcessWorker
-    from dcnr.runtime.serving_processes import PROGRAM, ServingProcesses
     from dcnr.runtime.tensors import CountedTable
     from dcnr.runtime.worker import ThreadWorker
     from dcnr.session.recipe import PORTABLE
+    from dcnr.store.nearby import NearbyTransfer
+    from dcnr.transport.grpc.client import OrchestratorClient
+    from dcnr.transport.grpc.data_client import DataClient
+    from dcnr.transport.grpc.link import Pace
+    from dcnr.transport.grpc.relay import Relay
+    from dcnr.transport.port_mapping import PortMapper
 
     table = CountedTable(TorchBackend())
     driver = Driver(table, LIMITS)
@@ -414,7 +414,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     mapper = PortMapper()
     reach = None
     if not is_loopback(host_of(hub.listen)):
-        from dcnr.adapters.grpc.reach import Reach
+        from dcnr.transport.grpc.reach import Reach
 
         reach = Reach(
             hub=hub,
@@ -519,7 +519,7 @@ async def _watch_pause(path: Path, driver: Driver) -> None:
 
 def _direct(service: DataClient, table: TensorTable, data_from: Sequence[str], folder: HomeFolder) -> ObjectTransfer:
     """Reads rows of tables on these hosts directly. The data service can also do it, so do not wait long."""
-    from dcnr.adapters.remote.direct import DirectTransfer
+    from dcnr.data.remote.direct import DirectTransfer
 
     limits = replace(LIMITS, store_request_timeout_s=LIMITS.direct_timeout_s)
     sources = open_sources(data_from, only=True, limits=limits)
@@ -564,9 +564,9 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     """What this machine offers. Raises :class:`Unavailable` if there is no memory for VNodes."""
     numeric_class, class_facts, gflops = measure_kernels(threads, portable)
     logger.info("numeric class %s, %.1f GFLOP/s", numeric_class, gflops)
-    from dcnr.adapters.memory import available_bytes
-    from dcnr.network.compatibility import catalogue_digest, offered
+    from dcnr.model.compatibility import catalogue_digest, offered
     from dcnr.session.recipe import FEATURES, PORTABLE
+    from dcnr.system.memory import available_bytes
 
     if memory_bytes is None:
         # The PNodes of a local network share this machine.

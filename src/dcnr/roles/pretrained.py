@@ -5,14 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.network.analysis import analyse
+from dcnr.model.analysis import analyse
 
 if TYPE_CHECKING:
     import numpy as np
 
-    from dcnr.adapters.huggingface import Folder
     from dcnr.client.blocking import Weights
     from dcnr.client.ports import Progress
+    from dcnr.huggingface import Folder
     from dcnr.ids import VNodeId
 
 
@@ -29,7 +29,7 @@ def pretrained(
     damaged files, and :class:`~dcnr.errors.UnknownName`, :class:`~dcnr.errors.Refused` or :class:`~dcnr.errors.Unavailable` if the hub
     does not give it.
     """
-    from dcnr.adapters.huggingface import hub, read_definition, read_pretrained
+    from dcnr.huggingface import hub, read_definition, read_pretrained
 
     where = hub.located(source, revision)
     if isinstance(where, Path):
@@ -48,7 +48,7 @@ def save_pretrained(weights: Weights, folder: str | Path, on_progress: Progress 
     Raises :class:`~dcnr.errors.InvalidNetwork` with the first difference if the model is none of the supported families, and
     :class:`~dcnr.errors.UsageError` if the folder has a model already.
     """
-    from dcnr.adapters.huggingface import write_pretrained
+    from dcnr.huggingface import write_pretrained
 
     sizes = {vnode: info.parameter_bytes for vnode, info in analyse(weights.definition).vnodes.items()}
     done, total = 0, sum(sizes.values())

@@ -25,15 +25,15 @@ from dcnr.errors import AddressInUse, UsageError
 from dcnr.protocol.messages import Descriptor
 
 if TYPE_CHECKING:
-    from dcnr.adapters.files import HomeFolder
-    from dcnr.adapters.grpc.credentials import Security
-    from dcnr.adapters.grpc.link import Pace
-    from dcnr.adapters.grpc.links import LinkHub
-    from dcnr.adapters.grpc.relay import Relay
-    from dcnr.adapters.remote.buckets import Buckets
-    from dcnr.adapters.remote.files import Sources
+    from dcnr.data.remote.buckets import Buckets
+    from dcnr.data.remote.files import Sources
     from dcnr.runtime.driver import Driver
     from dcnr.runtime.ports import Answers, ClientCalls, DataService, EventSink, ObjectService
+    from dcnr.system.files import HomeFolder
+    from dcnr.transport.grpc.credentials import Security
+    from dcnr.transport.grpc.link import Pace
+    from dcnr.transport.grpc.links import LinkHub
+    from dcnr.transport.grpc.relay import Relay
 
 logger = logging.getLogger(__name__)
 
@@ -60,12 +60,12 @@ def joined_home() -> Path:
 def open_sources(data_from: Sequence[str], only: bool = False, limits: Limits = LIMITS) -> Sources:
     """Opens URIs with the S3 server and keys of this process's environment. ``data_from``: hosts that may be private;
     ``only``: no other ones are allowed."""
-    from dcnr.adapters.remote.addresses import Permission
-    from dcnr.adapters.remote.files import Sources
+    from dcnr.data.remote.addresses import Permission
+    from dcnr.data.remote.files import Sources
 
     @cache
     def buckets() -> Buckets:
-        from dcnr.adapters.remote.buckets import Buckets
+        from dcnr.data.remote.buckets import Buckets
 
         return Buckets(os.environ, limits)
 
@@ -115,9 +115,9 @@ async def listen_on(
     answers: Answers | None = None,
 ) -> LinkHub:
     """Listen on the first free candidate. Raises :class:`AddressInUse` if there is none."""
-    from dcnr.adapters.files import SOCKETS
-    from dcnr.adapters.grpc.links import LinkHub
-    from dcnr.adapters.grpc.server import serve
+    from dcnr.system.files import SOCKETS
+    from dcnr.transport.grpc.links import LinkHub
+    from dcnr.transport.grpc.server import serve
 
     descriptor = Descriptor(
         peer=folder.peer,
@@ -160,8 +160,8 @@ async def listen_on(
 @contextlib.contextmanager
 def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, EventSink]]:
     """Lock the home and log into it, and if not ``quiet`` to stderr, too. With ``DCNR_LIFELINE=1``, end with the parent process."""
-    from dcnr.adapters import telemetry
-    from dcnr.adapters.files import HomeFolder
+    from dcnr.system import logs
+    from dcnr.system.files import HomeFolder
 
     # Set this before gRPC is loaded, which would otherwise print its own message when a port is in use.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -171,7 +171,7 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
     folder = HomeFolder(home)
     try:
         # A supervised process writes stderr to an unlimited file, so log only warnings there. The home has the full log.
-        yield folder, telemetry.configure(home, console=logging.WARNING if child or quiet else logging.INFO)
+        yield folder, logs.configure(home, console=logging.WARNING if child or quiet else logging.INFO)
     finally:
         folder.close()
 

@@ -1,4 +1,4 @@
-"""The process that answers questions to one model, or computes a part of it. Its PNode (:mod:`dcnr.runtime.serving_processes`) passes on what
+"""The process that answers questions to one model, or computes a part of it. Its PNode (:mod:`dcnr.inference.processes`) passes on what
 comes and goes, and closes its standard input when it is to end.
 
 ``python -m dcnr.roles.serving THREADS``; small models use fewer. It is a process of its own because the number of threads changes bits, and so that a token never waits for
@@ -27,11 +27,11 @@ from dcnr.errors import DCNRError, Unavailable
 from dcnr.runtime import frames
 
 if TYPE_CHECKING:
-    from dcnr.adapters.torch.serving.choosing import Chosen
-    from dcnr.adapters.torch.serving.decoder import Decoder
-    from dcnr.adapters.torch.serving.engine import Engine, Work
-    from dcnr.adapters.torch.serving.parts import Value
-    from dcnr.network.analysed import Network
+    from dcnr.inference.decoder import Decoder
+    from dcnr.inference.engine import Engine, Work
+    from dcnr.inference.logits import Chosen
+    from dcnr.inference.stage_messages import Value
+    from dcnr.model.network import Network
 
 _SLOTS = 2 * LIMITS.answers_at_once
 """Half of them keep the texts of complete answers, which may be continued."""
@@ -95,10 +95,10 @@ class LoadedModel:
 
 
 def _serve(inbox: Inbox, told: BinaryIO) -> None:
-    from dcnr.adapters import node_packages
-    from dcnr.adapters.torch import environment
-    from dcnr.network.analysis import analyse
-    from dcnr.network.graph import from_canonical_json
+    from dcnr.compute import environment
+    from dcnr.model.analysis import analyse
+    from dcnr.model.graph import from_canonical_json
+    from dcnr.model.io import node_packages
 
     request = json.loads(inbox.get()[2])
     node_packages.install()
@@ -121,10 +121,10 @@ def load(
     written: Network, request: dict[str, Any], on_progress: Callable[[float], None] = lambda share: None
 ) -> LoadedModel:
     """``written``: the model as in its file. ``on_progress`` is called with the share of the weights that is prepared."""
-    from dcnr.adapters.torch.serving.decoder import Decoder
-    from dcnr.adapters.torch.serving.stored_weights import StoredWeights
-    from dcnr.network.node_type import integer
-    from dcnr.network.rewrite import SERVING, rewritten
+    from dcnr.inference.decoder import Decoder
+    from dcnr.inference.stored_weights import StoredWeights
+    from dcnr.model.node_type import integer
+    from dcnr.model.rewrite import SERVING, rewritten
 
     network = rewritten(written, SERVING)
     weights = StoredWeights(rewritten(written, request["rewrites"]), request["files"], on_progress)
@@ -156,9 +156,9 @@ def _state(model: LoadedModel) -> dict[str, Any]:
 
 def _compute_part(model: LoadedModel, inbox: Inbox, told: BinaryIO) -> None:
     """A part after the first one: it does what that says."""
-    from dcnr.adapters.torch.serving.choosing import choose
-    from dcnr.adapters.torch.serving.engine import compute
-    from dcnr.adapters.torch.serving.parts import pack_chosen, pack_work, unpack_work
+    from dcnr.inference.engine import compute
+    from dcnr.inference.logits import choose
+    from dcnr.inference.stage_messages import pack_chosen, pack_work, unpack_work
 
     decoder = model.decoder
     _tell(told, _state(model))
@@ -183,7 +183,7 @@ class _Answers:
     """The process that is asked: it has the whole model, or its first part."""
 
     def __init__(self, model: LoadedModel, inbox: Inbox, told: BinaryIO) -> None:
-        from dcnr.adapters.torch.serving.engine import Engine
+        from dcnr.inference.engine import Engine
 
         self._model, self._inbox, self._told = model, inbox, told
         size, slots = model.positions // model.parts, _SLOTS // model.parts
@@ -259,11 +259,11 @@ class _Answers:
             self._take(*frame)
 
     def _take(self, kind: int, number: int, data: bytes) -> None:
-        from dcnr.adapters.grpc.codec import from_proto, parse
-        from dcnr.adapters.grpc.generated import messages_pb2
-        from dcnr.adapters.torch.serving.parts import unpack_chosen
+        from dcnr.inference.stage_messages import unpack_chosen
         from dcnr.protocol.messages import Answered
-        from dcnr.trust.answers import AnswerReceipt
+        from dcnr.transport.grpc.codec import from_proto, parse
+        from dcnr.transport.grpc.generated import messages_pb2
+        from dcnr.trust.responses import AnswerReceipt
 
         if kind == frames.ALIVE:
             self._look()
@@ -287,9 +287,9 @@ class _Answers:
                 self._say([(number, Answered(finish="length"))])
 
     def _step(self, number: int, group: Engine) -> None:
-        from dcnr.adapters.torch.serving.choosing import choose
-        from dcnr.adapters.torch.serving.engine import compute
-        from dcnr.adapters.torch.serving.parts import pack_work
+        from dcnr.inference.engine import compute
+        from dcnr.inference.logits import choose
+        from dcnr.inference.stage_messages import pack_work
 
         model, begun = self._model, time.perf_counter()
         work = group.begin(max(_ROWS_LEAST, int(LIMITS.prompt_step_s * self._rows_per_s)))
@@ -311,7 +311,7 @@ class _Answers:
         self._say(group.finish(chosen))
 
     def _say(self, parts: list[tuple[int, Any]]) -> None:
-        from dcnr.adapters.grpc.codec import to_proto
+        from dcnr.transport.grpc.codec import to_proto
 
         for number, part in parts:
             if number not in self._said_at:

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol, Self
 
-from dcnr.adapters.chat.templates import PLAIN_STOPS, ChatTemplates
-from dcnr.adapters.http.ports import Listed, Piece, Prompt
-from dcnr.adapters.text.tokenizer import Tokenizer, load_tokenizer
-from dcnr.client.answers import Answers
-from dcnr.client.answers import Piece as Answered
 from dcnr.client.connect import AsyncClient
+from dcnr.client.inference import Answers
+from dcnr.client.inference import Piece as Answered
 from dcnr.client.replicas import Model
+from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName
+from dcnr.gateway.chat.templates import PLAIN_STOPS, ChatTemplates
+from dcnr.gateway.ports import Listed, Piece, Prompt
+from dcnr.inference.special_tokens import end_tokens, import_advice, named_tokens
 from dcnr.protocol import messages as m
-from dcnr.protocol.answering import LENGTH, STOP
-from dcnr.serving.special_tokens import end_tokens, import_advice, named_tokens
+from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, Release, ReleaseInfo
@@ -44,7 +44,7 @@ class Source(Protocol):
         prompt_logprobs: bool,
         min_tokens: int,
     ) -> AsyncGenerator[Answered]:
-        """See :meth:`dcnr.client.answers.Answers.stream`."""
+        """See :meth:`dcnr.client.inference.Answers.stream`."""
         ...
 
 
@@ -119,7 +119,7 @@ class Recomputed:
 
 @dataclass(frozen=True, kw_only=True)
 class TextModel:
-    """Implements :class:`~dcnr.adapters.http.ports.Model`."""
+    """Implements :class:`~dcnr.gateway.ports.Model`."""
 
     templates: ChatTemplates
     source: Source
@@ -146,7 +146,7 @@ class TextModel:
 
     @property
     def advice(self) -> str:
-        """See :func:`~dcnr.serving.special_tokens.import_advice`."""
+        """See :func:`~dcnr.inference.special_tokens.import_advice`."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
     @property
@@ -158,7 +158,7 @@ class TextModel:
         return "" if self.release is None else self.release.chat_template
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        """See :meth:`~dcnr.adapters.http.ports.Model.conversation`."""
+        """See :meth:`~dcnr.gateway.ports.Model.conversation`."""
         messages, variables = await asyncio.to_thread(self._escaped, [messages, variables])
         text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
         # A template writes the BOS token itself.
@@ -177,12 +177,12 @@ class TextModel:
         return value
 
     def answer(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[Piece]:
-        """See :meth:`~dcnr.adapters.http.ports.Model.answer`."""
+        """See :meth:`~dcnr.gateway.ports.Model.answer`."""
         return self.source.stream(prompt, **settings)
 
 
 class TextModels:
-    """Those of one network. Implements :class:`~dcnr.adapters.http.ports.Network`. Use it as an asynchronous context manager."""
+    """Those of one network. Implements :class:`~dcnr.gateway.ports.Network`. Use it as an asynchronous context manager."""
 
     def __init__(
         self,
@@ -225,7 +225,7 @@ class TextModels:
         return [Listed(name=name, created_unix_s=at) for name, at in found.items()]
 
     async def model(self, name: str) -> TextModel:
-        """See :meth:`~dcnr.adapters.http.ports.Network.model`."""
+        """See :meth:`~dcnr.gateway.ports.Network.model`."""
         model = await self._model(name)
         if model.release is not None and model.release.name not in self._checked:
             self._checked.add(model.release.name)

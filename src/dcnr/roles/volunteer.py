@@ -19,8 +19,8 @@ from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
 
 if TYPE_CHECKING:
-    from dcnr.adapters.grpc.credentials import Security
     from dcnr.pnode.pnode import PNodeMachine
+    from dcnr.transport.grpc.credentials import Security
 
 _NARRATE_S = 2.0
 """How often a PNode looks whether it does something else."""
@@ -53,7 +53,7 @@ class Narrator:
 
     async def ask(self, message: m.Message) -> Any:
         """The answer of an orchestrator. Raises :class:`DCNRError`."""
-        from dcnr.adapters.grpc.client import OrchestratorClient
+        from dcnr.transport.grpc.client import OrchestratorClient
 
         if not (addresses := self.machine.activity().orchestrators):
             raise Unavailable("none is connected")
@@ -106,7 +106,7 @@ class Page:
 
 
 class Volunteer:
-    """Implements :class:`dcnr.adapters.http.volunteer.Machine`. ``paused``: the file that pauses the PNode. ``end`` lets it hand over and end."""
+    """Implements :class:`dcnr.gateway.volunteer.Machine`. ``paused``: the file that pauses the PNode. ``end`` lets it hand over and end."""
 
     def __init__(
         self, page: Page, narrator: Narrator, offered: m.Capabilities, paused: Path, end: Callable[[str], None]
@@ -119,7 +119,7 @@ class Volunteer:
 
     async def serve(self) -> None:
         """Until it is cancelled."""
-        from dcnr.adapters.http.volunteer import application
+        from dcnr.gateway.volunteer import application
         from dcnr.roles.web import server_of
 
         server = server_of(application(self))

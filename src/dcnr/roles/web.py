@@ -45,7 +45,7 @@ def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
     """The web server for an application. It leaves signals to the caller."""
     import uvicorn
 
-    from dcnr.adapters.http.connections import bounded_protocol
+    from dcnr.gateway.connections import bounded_protocol
 
     class Server(uvicorn.Server):
         @contextlib.contextmanager

@@ -19,11 +19,11 @@ from dcnr import machine as e
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId
+from dcnr.inference.processes import ServingProcesses
 from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
 from dcnr.runtime.clients import Clients
 from dcnr.runtime.ports import EventSink, Home, Links, ObjectTransfer, Refuses, Store
 from dcnr.runtime.process_worker import ProcessWorker
-from dcnr.runtime.serving_processes import ServingProcesses
 from dcnr.runtime.storing import StoreEffects
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.transfers import Transfers

@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import Instance, Sha256, VNodeId
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,10 +13,10 @@ from shlex import quote
 from unicodedata import category, normalize
 
 from dcnr.errors import InvalidData, UsageError
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import CostSpec, Definition, InputSpec, Position
-from dcnr.network.types import nearest
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import CostSpec, Definition, InputSpec, Position
+from dcnr.model.network import Network
+from dcnr.model.types import nearest
 from dcnr.session.dataset import Column, listed
 
 Pairs = tuple[tuple[str, str], ...]

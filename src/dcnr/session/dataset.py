@@ -20,9 +20,9 @@ from typing import Any
 from dcnr.config import LIMITS
 from dcnr.errors import InvalidData
 from dcnr.ids import DatasetId, Sha256
-from dcnr.network.graph import json_bytes
-from dcnr.network.node_type import AXES_MOST
-from dcnr.network.types import fewer
+from dcnr.model.graph import json_bytes
+from dcnr.model.node_type import AXES_MOST
+from dcnr.model.types import fewer
 from dcnr.session.origin import Origin, origin_problem
 
 ITEM_BYTES = {"uint16": 2, "uint32": 4, "int64": 8, "float32": 4, "float64": 8}

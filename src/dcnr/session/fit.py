@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from dcnr.errors import InvalidData, InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.graph import Definition
-from dcnr.network.rewrite import as_written
-from dcnr.network.scores import classes, top_k_problem
+from dcnr.model.graph import Definition
+from dcnr.model.metrics import classes, top_k_problem
+from dcnr.model.network import Network
+from dcnr.model.rewrite import as_written
 from dcnr.session.columns import Choice, Data, Pairs, applied, choose, converts, described, misfit, missing
 from dcnr.session.dataset import Column, Manifest, input_column
 from dcnr.session.recipe import Recipe

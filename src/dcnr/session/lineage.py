@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass, replace
 
 from dcnr.ids import SessionId
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.session.record import Record
 
 IDENTITY_KEY = "store.json"

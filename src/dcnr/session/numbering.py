@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import VNodeId
-from dcnr.network.graph import Definition
+from dcnr.model.graph import Definition
 from dcnr.session.columns import Pairs, Wanted, applied
 from dcnr.session.dataset import Manifest
 from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG

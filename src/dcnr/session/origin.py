@@ -86,7 +86,7 @@ class Origin:
 
 def can_read(hosts: Collection[str], servers: Collection[str]) -> bool:
     """Whether a PNode whose volunteer allows ``hosts``, as ``HOST`` or ``HOST:PORT``, can read from all ``servers`` of a dataset.
-    Only for placement: :class:`dcnr.adapters.remote.addresses.Permission` decides."""
+    Only for placement: :class:`dcnr.data.remote.addresses.Permission` decides."""
     names = ((server, server.rpartition(":")[0]) for server in servers)
     return bool(servers) and all(
         server in hosts or host in hosts or host.strip("[]") in hosts for server, host in names

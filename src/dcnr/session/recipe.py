@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Any, TypeVar
 
 from dcnr.errors import UsageError
-from dcnr.network.types import nearest
+from dcnr.model.types import nearest
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
@@ -41,7 +41,7 @@ PORTABLE = "portable"
 APART = "weight-gradients-step"
 """Of :data:`FEATURES`: the one that a PNode has only if it was started so."""
 MIN_TOKENS = "min-tokens"
-"""Of :data:`FEATURES`: :attr:`dcnr.protocol.answering.Ask.min_tokens`."""
+"""Of :data:`FEATURES`: :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
 ANSWERS = "answers"
 """Of :data:`FEATURES`: answering questions to whole models, which no recipe needs."""
 RELEASES = "releases"
@@ -193,7 +193,7 @@ class Recipe:
     """The dataset's column for each input and cost target that reads another one than its network file names; sorted. Without
     it, an input whose column is missing reads the first one (:mod:`dcnr.session.columns`)."""
     eval_top_k: int = added(0, before=0)
-    """The k of the top-k accuracy of evaluations; 0 = by the network (:mod:`dcnr.network.scores`)."""
+    """The k of the top-k accuracy of evaluations; 0 = by the network (:mod:`dcnr.model.metrics`)."""
     redundancy: int = added(1, before=1)
     """Number of PNodes that compute each part, 1 or 2. With 2, a step counts when both agree."""
     extensions: tuple[tuple[int, float], ...] = added((), before=())

@@ -10,9 +10,9 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, NetworkId, SessionId, Sha256
-from dcnr.network.analysed import Network
-from dcnr.network.graph import json_bytes
-from dcnr.network.rewrite import TRAINING, rewritten
+from dcnr.model.graph import json_bytes
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.session.columns import reading
 from dcnr.session.recipe import Recipe
 from dcnr.session.rows import RowOrder
@@ -31,7 +31,7 @@ class Source:
 class Record:
     """``groups`` are the kernel groups (lists of VNode ids).
 
-    ``catalogue`` and ``node_types`` say which node types compute it (:mod:`dcnr.network.compatibility`).
+    ``catalogue`` and ``node_types`` say which node types compute it (:mod:`dcnr.model.compatibility`).
     """
 
     network: NetworkId
@@ -51,7 +51,7 @@ class Record:
     created_unix_s: float
     nonce: str
     rewrites: tuple[str, ...] = ()
-    """Changes by :mod:`dcnr.network.rewrite` before training; ``network`` is the network as written."""
+    """Changes by :mod:`dcnr.model.rewrite` before training; ``network`` is the network as written."""
     init: Source | None = None
     """``None``: the initial weights follow from the recipe's seed."""
     format: int = 1

@@ -20,8 +20,8 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId
-from dcnr.network.graph import Definition, json_bytes
-from dcnr.network.node_type import integer
+from dcnr.model.graph import Definition, json_bytes
+from dcnr.model.node_type import integer
 from dcnr.session.checkpoint import Manifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef, is_sha256

@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, Unavailable
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 
 ENVELOPE_BYTES = 64 << 10
 """Largest signed charter: 600 keys and ids fit."""

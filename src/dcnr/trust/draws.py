@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 
 DRAW = "draw"
 """The purpose of the signature."""

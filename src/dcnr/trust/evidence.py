@@ -17,12 +17,12 @@ from typing import Any
 
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol.registration import Signed
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
-from dcnr.trust.answers import WrongAnswer
 from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredState
+from dcnr.trust.responses import WrongAnswer
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
 from dcnr.trust.sums import WrongSum
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol.registration import Signed
 from dcnr.session.log import signed_to_json
 from dcnr.trust.receipts import RECEIPT, Account

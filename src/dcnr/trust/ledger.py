@@ -20,7 +20,7 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.errors import ProtocolError
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)

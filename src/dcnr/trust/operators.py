@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError, Refused
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 
 CERTIFICATE = "certificate"
 """The purpose of the signature of a :class:`Certificate`."""

@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
-from dcnr.network.analysed import Segment
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
+from dcnr.model.network import Segment
 from dcnr.protocol.frames import Direction
 
 RECEIPT = "receipt"

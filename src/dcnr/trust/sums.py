@@ -15,7 +15,7 @@ from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.protocol.ranges import Ranges
 from dcnr.protocol.registration import Signed
 from dcnr.session.log import signed_from_json, signed_to_json

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from math import inf, sqrt
 
-from dcnr.network.analysed import Network, Segment
-from dcnr.network.node_type import compute_dtype
-from dcnr.network.scores import is_plain_entropy
+from dcnr.model.metrics import is_plain_entropy
+from dcnr.model.network import Network, Segment
+from dcnr.model.node_type import compute_dtype
 from dcnr.protocol.frames import Direction
 
 SKETCH = 32

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from dcnr.adapters.torch.environment import prepare, variables
+from dcnr.compute.environment import prepare, variables
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.runtime.forks import FORK_SERVERS, PNODE, Process, can_fork
 
@@ -102,7 +102,7 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
 
     import numpy as np
 
-    from dcnr.adapters.torch.numeric_class import kernels
+    from dcnr.compute.numeric_class import kernels
 
     begun = time.monotonic()
     pieces: list[memoryview] = []

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.adapters.torch.environment import INSTALL_TORCH
 from dcnr.cli.connection import open_client, running_networks, state_folder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, say, size
 from dcnr.cli.up import is_free
+from dcnr.compute.environment import INSTALL_TORCH
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, StoreError, UsageError
 
@@ -108,7 +108,7 @@ def check_disk() -> Check:
 def check_machine() -> Check:
     import psutil
 
-    from dcnr.adapters.memory import available_bytes
+    from dcnr.system.memory import available_bytes
 
     total, available = psutil.virtual_memory().total, available_bytes()
     few = available < 2 * LIMITS.pnode_overhead_bytes
@@ -125,7 +125,7 @@ def check_store(url: str) -> Check:
     """Test a store as an orchestrator does at its start, races included, but create none."""
     import asyncio
 
-    from dcnr.adapters.store.opening import examine_store
+    from dcnr.store.opening import examine_store
 
     try:
         store, created = asyncio.run(examine_store(url, os.environ))
@@ -138,7 +138,7 @@ def check_store(url: str) -> Check:
 
 def check_network(given: str | None) -> Iterator[Check]:
     """Check whether the network answers and whether its clock agrees with ours. Yields nothing if no network is given."""
-    from dcnr.adapters import clock
+    from dcnr.system import clock
 
     try:
         with open_client(given) as client:
@@ -175,9 +175,9 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
 
 def check_reachability() -> Iterator[Check]:
     """How others reach the PNodes that run here, as these have found out."""
-    from dcnr.adapters.files import user_of
     from dcnr.membership.reachability import UNREACHABLE
     from dcnr.roles.pnode import REACHABILITY
+    from dcnr.system.files import user_of
 
     homes = [state_folder() / "joined", state_folder() / "pnode"]
     for home in [*homes, *(home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))]:
@@ -209,8 +209,8 @@ def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
 
 
 def check_computing(minutes: float) -> Check:
-    from dcnr.adapters.memory import available_bytes
     from dcnr.cli.doctor.computing import examine
+    from dcnr.system.memory import available_bytes
 
     found = examine(60 * minutes, _cores(), available_bytes())
     compared = f"{found.results:,} results and {size(found.memory_bytes)} of memory"

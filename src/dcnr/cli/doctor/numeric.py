@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from dcnr.adapters.torch.environment import prepare, variables
+from dcnr.compute.environment import prepare, variables
 from dcnr.errors import ComputeError, DCNRError, UsageError
 
 _CPU_KEYS = ("vendor_id", "cpu family", "model", "model name")
@@ -79,7 +79,7 @@ def main() -> int:
     except DCNRError as error:
         sys.stderr.write(f"{error}\n")
         return 1
-    from dcnr.adapters.torch import numeric_class
+    from dcnr.compute import numeric_class
 
     name, facts, _ = numeric_class.measure(1, portable=True)
     found = {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}

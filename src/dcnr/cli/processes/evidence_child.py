@@ -1,7 +1,7 @@
 """The recomputing process of ``dcnr trust check``: reads a file with evidence, prints one JSON line, ends. Its second argument is the number
 of threads with which an answer to a question is computed again.
 
-It runs the same code as an auditor in the network (:class:`dcnr.pnode.host.Host`), and plays the network itself. It is a separate
+It runs the same code as an auditor in the network (:class:`dcnr.pnode.hosting.host.Host`), and plays the network itself. It is a separate
 process, because the number of threads changes bits and must be set before torch is loaded.
 """
 
@@ -15,25 +15,25 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dcnr.adapters import node_packages
 from dcnr.cli.processes.evidence_sum import summed_again
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, DCNRError, UsageError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
+from dcnr.inference.validation import check as check_question
 from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Release, Send, TensorRef
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import from_canonical_json
-from dcnr.pnode.host import Host
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.model.inference_memory import room
+from dcnr.model.io import node_packages
+from dcnr.model.network import Network
+from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable
-from dcnr.serving.memory import room
-from dcnr.serving.questions import check as check_question
-from dcnr.trust.answers import WrongAnswer
 from dcnr.trust.evidence import Evidence, from_file
 from dcnr.trust.receipts import Account
+from dcnr.trust.responses import WrongAnswer
 from dcnr.trust.sums import WrongSum
 
 NOBODY = PeerId("")
@@ -43,8 +43,8 @@ class Rerun:
     """Computes the step of some evidence again."""
 
     def __init__(self, evidence: Evidence, objects: Mapping[Sha256, bytes]) -> None:
-        from dcnr.adapters.torch.backend import TorchBackend
-        from dcnr.adapters.torch.executor import TorchExecutor
+        from dcnr.compute.backend import TorchBackend
+        from dcnr.compute.executor import TorchExecutor
 
         record = evidence.trained()
         self._account = account = evidence.account
@@ -191,12 +191,12 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 def drawn_again(evidence: WrongAnswer, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
     """The tokens that this machine draws in place of those of an answer, if it has the same serving class."""
-    from dcnr.adapters.torch import environment
+    from dcnr.compute import environment
 
     environment.prepare(threads)
-    from dcnr.adapters.torch.serving.choosing import choose
-    from dcnr.adapters.torch.serving.engine import Engine, compute
-    from dcnr.adapters.torch.serving.serving_class import find_kernels
+    from dcnr.inference.engine import Engine, compute
+    from dcnr.inference.logits import choose
+    from dcnr.inference.serving_class import find_kernels
     from dcnr.roles.serving import load
 
     answer, found = evidence.answer, find_kernels(evidence.precision).serving_class
@@ -243,7 +243,7 @@ def check(path: Path, threads: int) -> dict[str, object]:
         return drawn_again(evidence, objects, threads)
     if isinstance(evidence, WrongSum):
         return summed_again(evidence, objects)
-    from dcnr.adapters.torch.environment import measure_kernels
+    from dcnr.compute.environment import measure_kernels
 
     found, _, _ = measure_kernels(evidence.threads, evidence.portable)
     if found != evidence.account.numeric_class:

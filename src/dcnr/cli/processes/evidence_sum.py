@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from dcnr.errors import ComputeError
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import TensorRef
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import from_canonical_json
-from dcnr.pnode import model_tasks as tasks
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.pnode.data_parallel import tasks
 from dcnr.protocol.ranges import microbatches
 from dcnr.runtime.durable import pieces
 from dcnr.runtime.ports import Content
@@ -35,8 +35,8 @@ class _Objects:
 def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[str, object]:
     """The numeric class of this machine and, if it is that of the contributor, what is wrong. Raises :class:`ComputeError` if the sum cannot
     be computed from the evidence."""
-    from dcnr.adapters.torch.backend import TorchBackend
-    from dcnr.adapters.torch.contributing import ModelExecutor
+    from dcnr.compute.backend import TorchBackend
+    from dcnr.compute.data_parallel.executor import ModelExecutor
 
     claimed, record = evidence.account, Record.from_bytes(evidence.record)
     table = CountedTable(TorchBackend())

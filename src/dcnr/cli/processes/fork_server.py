@@ -24,25 +24,25 @@ from dcnr.errors import DCNRError
 from dcnr.runtime.forks import FORK_SERVERS, NUMBER, ORCHESTRATOR, PORTABLE_PNODE
 
 _EVERY_ROLE = (
-    "dcnr.adapters.grpc.reach",
-    "dcnr.adapters.grpc.server",
-    "dcnr.adapters.port_mapping",
-    "dcnr.adapters.telemetry",
+    "dcnr.transport.grpc.reach",
+    "dcnr.transport.grpc.server",
+    "dcnr.transport.port_mapping",
+    "dcnr.system.logs",
     "dcnr.roles.joining",
     "dcnr.runtime.driver",
 )
 _ORCHESTRATOR = (
-    "dcnr.adapters.remote.tables",
-    "dcnr.adapters.sampling",
-    "dcnr.adapters.store.folder",
-    "dcnr.adapters.store.opening",
+    "dcnr.data.remote.tables",
+    "dcnr.inference.numpy_sampler",
+    "dcnr.store.folder",
+    "dcnr.store.opening",
     "dcnr.dataservice.service",
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.placement.search",
 )
 _PNODE = (
-    "dcnr.adapters.grpc.data_client",
-    "dcnr.adapters.torch.executor",
+    "dcnr.transport.grpc.data_client",
+    "dcnr.compute.executor",
     "dcnr.dataservice.shelf",
     "dcnr.pnode.pnode",
 )
@@ -93,7 +93,7 @@ def load_orchestrator() -> None:
 
 def load_pnode(*, portable: bool) -> None:
     """Raises :class:`DCNRError` if torch cannot be loaded in this way."""
-    from dcnr.adapters.torch.environment import measure_kernels, prepare
+    from dcnr.compute.environment import measure_kernels, prepare
 
     prepare(1, portable=portable)  # Before anything that imports numpy.
     _load(*_EVERY_ROLE, *_PNODE)

@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.adapters.torch.environment import variables
+from dcnr.compute.environment import variables
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
 from dcnr.runtime.forks import FORK_SERVERS, Process, can_fork, computing

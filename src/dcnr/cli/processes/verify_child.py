@@ -14,11 +14,11 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.adapters import node_packages
 from dcnr.client.blocking import Client
 from dcnr.errors import DCNRError, Refused, UsageError
 from dcnr.ids import VNodeId
-from dcnr.network.graph import Definition, from_canonical_json
+from dcnr.model.graph import Definition, from_canonical_json
+from dcnr.model.io import node_packages
 from dcnr.protocol.messages import RowsRef
 from dcnr.roles.client import connect
 from dcnr.session.columns import applied
@@ -78,7 +78,7 @@ def _say(line: dict[str, Any]) -> None:
 def recompute(folder: Path) -> None:
     """Train from the base to the last commit and print every loss, and every state's sha256 at every commit."""
     request = json.loads((folder / "request.json").read_text())
-    from dcnr.adapters.torch.environment import measure_kernels
+    from dcnr.compute.environment import measure_kernels
     from dcnr.oracle import Trainer
 
     found, _, _ = measure_kernels(request["threads"], request["portable"])

@@ -12,7 +12,7 @@ from dcnr.cli.identity import open_identity
 from dcnr.cli.show.output import say, warn
 
 if TYPE_CHECKING:
-    from dcnr.adapters.charters import Draft
+    from dcnr.system.charter_files import Draft
     from dcnr.trust.charter import Charter
 
 LISTS = {

@@ -9,17 +9,17 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, 
 
 from rich.console import Console
 
-from dcnr.adapters.http.answers import Part
 from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
+from dcnr.gateway.responses import Part
 from dcnr.membership.names import invented
-from dcnr.protocol.answering import LENGTH
+from dcnr.protocol.inference import LENGTH
 from dcnr.runtime.terminal import strip_controls
 
 STOPPED = "stopped"
-"""Why an answer ended, beside those of :mod:`dcnr.protocol.answering`: the person has stopped it."""
+"""Why an answer ended, beside those of :mod:`dcnr.protocol.inference`: the person has stopped it."""
 
 
 class Terminal:

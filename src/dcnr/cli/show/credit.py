@@ -7,15 +7,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from dcnr.adapters.charters import open_envelope
 from dcnr.cli.show.output import number, print_table
 from dcnr.config import LIMITS
 from dcnr.errors import ProtocolError
 from dcnr.membership.community import Community
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import credits_of, open_entry
 from dcnr.protocol.messages import Credit
 from dcnr.runtime.keys import verify
+from dcnr.system.charter_files import open_envelope
 from dcnr.trust.charter import Charters
 from dcnr.trust.ledger import Ledger
 

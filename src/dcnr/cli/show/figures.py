@@ -9,10 +9,10 @@ from dcnr.cli.show.output import number, print_fields, print_table, say, size
 
 if TYPE_CHECKING:
     from dcnr.ids import VNodeId
-    from dcnr.network.analysed import Network
-    from dcnr.network.figures import Figures, Part
-    from dcnr.network.memory import Memory
-    from dcnr.network.node_type import TensorSpec
+    from dcnr.model.memory import Memory
+    from dcnr.model.network import Network
+    from dcnr.model.node_type import TensorSpec
+    from dcnr.model.statistics import Figures, Part
     from dcnr.session.recipe import Recipe
 
 

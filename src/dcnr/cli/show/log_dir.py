@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from dcnr.adapters.tensorboard import EventFile
 from dcnr.client.description import Meter
 from dcnr.errors import InvalidData, ProtocolError, Unavailable
 from dcnr.runtime.durable import lock
 from dcnr.session.events import LAST_KINDS, Evaluated, Placed, SessionEvent, StepDone
+from dcnr.system.tensorboard import EventFile
 
 
 @contextmanager

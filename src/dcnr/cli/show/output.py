@@ -152,7 +152,7 @@ def command(function: Callable[P, None]) -> Callable[P, None]:
 
     @wraps(function)
     def guarded(*args: P.args, **kwargs: P.kwargs) -> None:
-        from dcnr.adapters.node_packages import install
+        from dcnr.model.io.node_packages import install
 
         try:
             install()

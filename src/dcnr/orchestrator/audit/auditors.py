@@ -9,14 +9,14 @@ from functools import partial
 from dcnr.flow import Asked
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.audit import Audit
-from dcnr.orchestrator.audit.comparing import Comparison
 from dcnr.orchestrator.audit.draws import Draws
 from dcnr.orchestrator.audit.evidence import Archive
-from dcnr.orchestrator.audit.recomputing import Recomputation
+from dcnr.orchestrator.audit.pipeline.audit import Audit
+from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
+from dcnr.orchestrator.audit.pipeline.tolerance_check import Comparison
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.steps.opens import Opens
+from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import Work
@@ -103,7 +103,7 @@ class Auditors:
         self, audit: Audit, wanted: Wanted, opens: Opens, doubted: int, is_pointless: Callable[[], bool]
     ) -> bool:
         """Let one more auditor compute the audited part. ``False`` = nobody is suitable, all who are have computed other audits for too
-        long, or ``is_pointless``. ``doubted``: see :class:`~dcnr.orchestrator.audit.recomputing.Recomputation`."""
+        long, or ``is_pointless``. ``doubted``: see :class:`~dcnr.orchestrator.audit.pipeline.recomputing.Recomputation`."""
         interval, asked_at = audit.interval, self._effects.awake
         auditor = await self.find(wanted, self._effects.limits.auditor_patience_s - interval.waited_s)
         interval.waited_s += self._effects.awake - asked_at
@@ -187,7 +187,7 @@ class Auditors:
         return audited in others or len(others) >= LATE_MOST
 
     def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[Outcome]:
-        """See :class:`~dcnr.orchestrator.audit.recomputing.Recomputation`."""
+        """See :class:`~dcnr.orchestrator.audit.pipeline.recomputing.Recomputation`."""
 
         def begin(then: Callable[[Outcome], None]) -> None:
             def over(outcome: Outcome) -> None:

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.network.analysed import Network, Segment
-from dcnr.orchestrator.audit.audit import Wrong
+from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
-from dcnr.orchestrator.steps.marks import Marks
-from dcnr.orchestrator.steps.opens import Opens
+from dcnr.orchestrator.steps.peer_snapshots import Marks
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import Fold
 from dcnr.session.record import Record

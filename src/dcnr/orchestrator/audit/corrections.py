@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dcnr.ids import PeerId
-from dcnr.orchestrator.audit.audit import Wrong
+from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.session.phase import ONGOING, Phase
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.step import StepMachine
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Corrections:
-    """The session as :class:`~dcnr.orchestrator.audit.audits.Audits` and :class:`~dcnr.orchestrator.audit.twins.Twins` see it."""
+    """The session as :class:`~dcnr.orchestrator.audit.pipeline.audits.Audits` and :class:`~dcnr.orchestrator.audit.pipeline.twins.Twins` see it."""
 
     def __init__(self, owner: Owner) -> None:
         self._owner = owner

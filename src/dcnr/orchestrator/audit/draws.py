@@ -19,7 +19,7 @@ from dcnr.flow import Asked
 from dcnr.ids import Sha256
 from dcnr.machine import StoreDelete
 from dcnr.membership.identity import is_signed, sign
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.messages import Signed
 from dcnr.session.log import signed_from_json, signed_to_json

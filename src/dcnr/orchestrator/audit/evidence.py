@@ -2,7 +2,7 @@
 
     community/evidence/<20 digits>           the ids of all evidence, in its order
     community/evidence/<id>/<id>.json        a signed description (:class:`dcnr.trust.evidence.Evidence`,
-                                             :class:`dcnr.trust.answers.WrongAnswer` or :class:`dcnr.trust.sums.WrongSum`)
+                                             :class:`dcnr.trust.responses.WrongAnswer` or :class:`dcnr.trust.sums.WrongSum`)
     community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, rows, tensors
 
 An auditor stores the objects below its own session, from where they are copied.
@@ -21,17 +21,17 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import StoreDelete
 from dcnr.membership.identity import is_signed
-from dcnr.network.graph import Definition, canonical_json, json_bytes
+from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import remove
 from dcnr.orchestrator.series import Series
 from dcnr.protocol.registration import Signed
 from dcnr.session.log import Fold, object_key
 from dcnr.session.record import Record
-from dcnr.trust.answers import WrongAnswer
 from dcnr.trust.draws import Draw
 from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
 from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.responses import WrongAnswer
 from dcnr.trust.sums import WrongSum
 from dcnr.trust.verdict import Outcome
 

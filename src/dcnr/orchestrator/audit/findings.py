@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.audit import Audit, Interval, Wrong
 from dcnr.orchestrator.audit.context import Context
 from dcnr.orchestrator.audit.evidence import Accusation
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import Fold

@@ -31,7 +31,7 @@ from dcnr.membership.allowance import Allowances
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.series import Series

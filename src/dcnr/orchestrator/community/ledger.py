@@ -16,7 +16,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant, StoreDelete
 from dcnr.membership.community import Community
 from dcnr.membership.identity import Signer, is_signed, peer_of, sign
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.series import Series
 from dcnr.protocol import messages as m

@@ -18,7 +18,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.community import Community
 from dcnr.membership.identity import is_peer_id, is_signed
 from dcnr.membership.roster import Node
-from dcnr.network.graph import json_bytes
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_invite_id
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.series import Series

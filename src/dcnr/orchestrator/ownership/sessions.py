@@ -14,13 +14,13 @@ from dcnr.errors import DCNRError, InvalidData, ProtocolError, UnknownName, Usag
 from dcnr.flow import Asked, Flow
 from dcnr.ids import AUDIT, SHARED, Instance, NetworkId, PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.graph import from_canonical_json
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.beats import Beats
 from dcnr.orchestrator.ownership.deletion import continue_removal, remove
+from dcnr.orchestrator.ownership.leases import Beats
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.requests.naming import find_id

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.memory import Memory, edge_bytes, memory, unit_cost
+from dcnr.model.memory import Memory, edge_bytes, memory, unit_cost
 from dcnr.orchestrator.placement.problem import Candidate, Problem, Stage
 from dcnr.orchestrator.placement.units import Link, Unit
 

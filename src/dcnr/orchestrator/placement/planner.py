@@ -9,7 +9,7 @@ from dcnr.errors import InvalidData
 from dcnr.flow import Asked
 from dcnr.ids import DatasetId, PeerId
 from dcnr.membership.roster import Node
-from dcnr.network.analysed import Network
+from dcnr.model.network import Network
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, candidate, training_problem

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.compatibility import had
-from dcnr.network.cutting import Room, VNodes, cut
-from dcnr.network.memory import contributor_bytes, memory
+from dcnr.model.compatibility import had
+from dcnr.model.group_partition import Room, VNodes, cut
+from dcnr.model.memory import contributor_bytes, memory
+from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import Recipe
 
@@ -28,7 +28,7 @@ class Candidate:
     memory_bytes: int
     link_bytes_per_s: float = LINK_BYTES_PER_S
     node_types: frozenset[str] = frozenset()
-    """Marks of the node types that it has (:mod:`dcnr.network.compatibility`); empty = not compared."""
+    """Marks of the node types that it has (:mod:`dcnr.model.compatibility`); empty = not compared."""
     features: frozenset[str] | None = None
     """Of ``dcnr.session.recipe.FEATURES``; ``None`` = not compared."""
     trusted: bool = True

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dcnr.network.memory import mb
-from dcnr.network.types import fewer
+from dcnr.model.memory import mb
+from dcnr.model.types import fewer
 from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit

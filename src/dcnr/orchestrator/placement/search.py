@@ -13,8 +13,8 @@ from functools import partial
 from itertools import combinations
 
 from dcnr.ids import PeerId
-from dcnr.network.cutting import VNodes
-from dcnr.network.memory import mb
+from dcnr.model.group_partition import VNodes
+from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.cost import (
     SLOWEST_GFLOPS,
     Stages,

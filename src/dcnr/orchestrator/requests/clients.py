@@ -27,23 +27,23 @@ from dcnr.errors import (
 )
 from dcnr.flow import Asked, Flow, NoAnswer
 from dcnr.ids import DatasetId, LogIndex, NetworkId, PeerId
-from dcnr.network.analysed import Network
-from dcnr.network.analysis import analyse
-from dcnr.network.compatibility import recorded
-from dcnr.network.graph import canonical_json, from_canonical_json
-from dcnr.network.positions import recomputed
-from dcnr.network.rewrite import rewritten
+from dcnr.model.analysis import analyse
+from dcnr.model.compatibility import recorded
+from dcnr.model.graph import canonical_json, from_canonical_json
+from dcnr.model.kv_cache_support import recomputed
+from dcnr.model.network import Network
+from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.beats import Beats
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.replicas import Weights
+from dcnr.orchestrator.inference.serving import Serving
+from dcnr.orchestrator.ownership.leases import Beats
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.releases import StoredReleases
-from dcnr.orchestrator.serving.models import ServedModels
-from dcnr.orchestrator.serving.replicas import Weights
-from dcnr.orchestrator.serving.serving import Serving
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session_log import add_up, read_entries

@@ -17,9 +17,9 @@ from dcnr.errors import (
     UsageError,
 )
 from dcnr.ids import DatasetId
-from dcnr.network.analysed import Network
-from dcnr.network.compatibility import recorded, required
-from dcnr.network.rewrite import TRAINING, rewritten
+from dcnr.model.compatibility import recorded, required
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions

@@ -16,15 +16,15 @@ from dcnr.errors import CorruptObject, InvalidData, ProtocolError, Refused, Unav
 from dcnr.flow import Asked
 from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Instant, StoreDelete
-from dcnr.network.analysed import Network
-from dcnr.network.graph import json_bytes
-from dcnr.network.rewrite import rewritten
+from dcnr.model.graph import json_bytes
+from dcnr.model.network import Network
+from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.evaluations import Answer
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id
 from dcnr.orchestrator.series import Series
-from dcnr.orchestrator.serving.evaluations import Answer
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
@@ -54,7 +54,7 @@ LOSS_UNIT = 0.001
 
 
 class Evaluate(Protocol):
-    """See :meth:`dcnr.orchestrator.serving.serving.Serving.evaluate`."""
+    """See :meth:`dcnr.orchestrator.inference.serving.Serving.evaluate`."""
 
     def __call__(self, owner: Owner, base: Base, most_rows: int, then: Answer, *, operator: str) -> None: ...
 

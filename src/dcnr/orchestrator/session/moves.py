@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.network.memory import mb
+from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.placement.refusals import usable

@@ -14,18 +14,20 @@ from dcnr.flow import Flows
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.network.analysed import Network
-from dcnr.network.compatibility import required
-from dcnr.network.rewrite import SERVING
+from dcnr.model.compatibility import required
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.audits import Audits
 from dcnr.orchestrator.audit.context import Context
 from dcnr.orchestrator.audit.corrections import Corrections
-from dcnr.orchestrator.audit.twins import Twins
-from dcnr.orchestrator.contributing.contributors import Contributors
+from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.audit.pipeline.twins import Twins
+from dcnr.orchestrator.data_parallel.contributors import Contributors
+from dcnr.orchestrator.data_parallel.updaters import Updaters
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.evaluations import Answer, Evaluations
+from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.orchestrator.placement.planner import Planner
-from dcnr.orchestrator.serving.evaluations import Answer, Evaluations
 from dcnr.orchestrator.session.adoption import Takeover, acquire
 from dcnr.orchestrator.session.control import Control
 from dcnr.orchestrator.session.failures import Failures
@@ -35,13 +37,11 @@ from dcnr.orchestrator.session.phase import ENDED, ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.recovery import Recovery
 from dcnr.orchestrator.session.reports import Reports
-from dcnr.orchestrator.session.updaters import Updaters
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.hosting import Hosting
-from dcnr.orchestrator.steps.marks import Marks
-from dcnr.orchestrator.steps.opens import Opens
+from dcnr.orchestrator.steps.peer_snapshots import Marks
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.network.types import fewer
+from dcnr.model.types import fewer
 from dcnr.orchestrator.effects import Effects
 from dcnr.trust.ledger import Ledger, moment
 

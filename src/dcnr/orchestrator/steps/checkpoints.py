@@ -15,7 +15,7 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
-from dcnr.orchestrator.steps.pace import Pace
+from dcnr.orchestrator.steps.save_interval import Pace
 from dcnr.orchestrator.steps.snapshots import Snapshot, Snapshots, Training
 from dcnr.protocol import messages as m
 from dcnr.session import events

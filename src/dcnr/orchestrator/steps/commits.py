@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.errors import ProtocolError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.machine import StoreDelete, StoreFailed, StoreList, StoreListed
-from dcnr.network.analysed import Network
+from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from dcnr.ids import Instance, PeerId, SessionId, VNodeId
-from dcnr.network.analysed import Network
+from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
-from dcnr.orchestrator.steps.marks import Marks
+from dcnr.orchestrator.steps.peer_snapshots import Marks
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
 from dcnr.session.record import Record

@@ -1,5 +1,5 @@
 """Snapshots: all hosts copy their states after the same step and upload them, as a checkpoint to the store
-(:mod:`dcnr.orchestrator.steps.checkpoints`) or as a mark to one other PNode each (:mod:`dcnr.orchestrator.steps.marks`).
+(:mod:`dcnr.orchestrator.steps.checkpoints`) or as a mark to one other PNode each (:mod:`dcnr.orchestrator.steps.peer_snapshots`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Generic, Protocol, TypeVar
 from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.serving.evaluations import Evaluations
+from dcnr.orchestrator.inference.evaluations import Evaluations
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.step import StepMachine

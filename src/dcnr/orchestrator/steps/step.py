@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId, VNodeId
-from dcnr.network.analysed import Network, Segment
+from dcnr.model.network import Network, Segment
 from dcnr.protocol.messages import Loss, SegmentTime
 from dcnr.session.recipe import Recipe, grad_scale, root_mean_square, step_loss
 

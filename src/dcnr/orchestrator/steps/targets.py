@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import InvalidData
-from dcnr.network.analysed import Network
-from dcnr.network.graph import CostSpec
-from dcnr.network.types import CATALOGUE
+from dcnr.model.graph import CostSpec
+from dcnr.model.network import Network
+from dcnr.model.types import CATALOGUE
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import IGNORED_TARGET, Manifest, Shard, shard_key

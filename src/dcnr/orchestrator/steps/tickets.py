@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
-from dcnr.network.analysed import Network
-from dcnr.network.graph import canonical_json
+from dcnr.model.graph import canonical_json
+from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState

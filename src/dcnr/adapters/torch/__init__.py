@@ -1,1 +1,0 @@
-"""Tensors and kernels: the only package that imports torch. ``environment`` must be imported and called first."""

@@ -1,0 +1,84 @@
+"""A PNode as the page shows it: what it has, and what it does or why it waits."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from dcnr.client.dashboard.runs import WatchedRun
+from dcnr.membership.names import name_of
+from dcnr.membership.reachability import in_words
+from dcnr.pnode.activity import answering
+from dcnr.protocol import messages as m
+
+
+def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit | None) -> dict[str, Any]:
+    """Its texts may contain ids of other PNodes."""
+    offered = info.capabilities
+    state, doing, why = _activity(info, runs)
+    found = {
+        "name": name_of(info),
+        "state": state,
+        "doing": doing,
+        "why": why,
+        "flops": info.computed_flops,
+        "gflops": round(offered.gflops, 1) if 0 <= offered.gflops < 1e12 else 0,
+        "threads": offered.threads + offered.member_threads,
+        "members": len(offered.member_bytes),
+        "memory_bytes": offered.memory_bytes + sum(offered.member_bytes),
+        "free_bytes": info.memory_free_bytes,
+        "upload_bytes_per_s": round(info.upload_bytes_per_s),
+        "upload_source": info.upload_source,
+        "address": in_words(info.descriptor.addresses),
+        "numeric_class": offered.numeric_class[:8],
+        "trust": "untrusted" if info.untrusted else "certified" if info.operator else "local",
+    }
+    if credit is not None:
+        found |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
+    return found
+
+
+def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, str, str]:
+    """Its state in a word, what it does, and why."""
+    if info.excluded:
+        return "excluded", "Excluded", "The community accepts no connection from it."
+    if info.quarantine:
+        return "quarantined", "In quarantine", info.quarantine
+    if info.paused:
+        return "paused", "Paused", "Its volunteer has paused it."
+    if info.colour in ("gone", "red"):
+        return "gone", "Gone", "It has left, or it does not answer."
+    work, why = [], []
+
+    def name(session: str) -> str:
+        return f"'{runs[session].info.name or runs[session].info.shown_model}'" if session in runs else session[:8]
+
+    shared = {one.session: one for one in info.contributions}
+    for session, count in Counter(entry.partition("/")[0] for entry in info.vnodes).items():
+        if session in shared:
+            work.append(f"updates the weights of {name(session)}")
+        elif session in runs and runs[session].ongoing:
+            work.append(f"trains {count} of the {len(runs[session].info.placement)} VNodes of {name(session)}")
+            why.append(runs[session].why.get(info.descriptor.peer, ""))
+    work += [f"computes gradients for {name(one.session)}" for one in shared.values() if one.computes]
+    if info.servings:
+        work.append("is " + "; ".join(map(answering, info.servings)))
+    why += [text for one in shared.values() for text in (one.state, one.second_updater)]
+    reasons = "; ".join(filter(None, why))
+    if info.colour == "yellow":
+        return "silent", "Silent for a moment", "If it stays so, others take its work."
+    if work:
+        text = ", and ".join(work).removeprefix("is ") + ", and hands that over" * info.leaving
+        return "working", text[0].upper() + text[1:], reasons
+    if info.leaving:
+        return "paused", "Takes nothing new", "It is drained, or about to end."
+    if info.idle:
+        return "waiting", "Waits", f"It is {info.idle}."
+    if not any(run.ongoing for run in runs.values()):
+        return "waiting", "Waits", "Nothing is trained at the moment."
+    return (
+        "waiting",
+        "Waits",
+        reasons or "The sessions have enough machines, or need one with more memory or of another type.",
+    )

@@ -1,0 +1,155 @@
+"""Joins what an orchestrator has answered and what has happened to the state of the page."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from dcnr.client.dashboard.journal import Journal
+from dcnr.client.dashboard.machines import machine
+from dcnr.client.dashboard.runs import WatchedRun
+from dcnr.client.requests import ENDED_STATES
+from dcnr.config import Limits
+from dcnr.membership.names import Names
+from dcnr.protocol import messages as m
+from dcnr.session.events import REQUESTED, parse
+from dcnr.session.release import CURRENT, ReleaseInfo, release_in
+
+HERE = ("working", "waiting", "silent")
+"""States of machines that count in totals."""
+
+
+class View:
+    """See the module's docstring. It does not ask anybody."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self.runs: dict[str, WatchedRun] = {}
+        self.releases: Sequence[ReleaseInfo] = ()
+        self.credits: dict[str, m.Credit] = {}
+        self.datasets: dict[str, str] = {}
+        """The names of those of the runs."""
+        self._journal = Journal(limits)
+        self._colours: dict[str, int] = {}
+        self._contributors: set[str] = set()
+
+    def sessions(self, infos: Sequence[m.SessionInfo]) -> None:
+        """All that there are, the newest one last."""
+        runs: dict[str, WatchedRun] = {}
+        for age, info in enumerate(reversed(infos)):
+            if age < self._limits.page_sessions or info.state not in ENDED_STATES:
+                runs[info.session] = self.runs.get(info.session) or WatchedRun(info, self._limits.page_points)
+                runs[info.session].info = info
+        self.runs = runs
+
+    def take(self, record: m.EventRecord, *, logged: bool, source: str) -> None:
+        """See :meth:`WatchedRun.take`. ``source``: the orchestrator that has emitted the event; '' = it is not for the journal."""
+        event = parse(record.kind, record.data)
+        if record.session in self.runs:
+            self.runs[record.session].take(event, record.unix_s, logged=logged)
+        if source:
+            self._journal.take(record, event, source, self._contributors)
+
+    def state(self, status: m.Status, nodes: Sequence[m.NodeInfo]) -> dict[str, Any]:
+        names = Names(nodes)
+        machines = self._machines(nodes, names)
+        working = Counter(
+            session
+            for info in nodes
+            if machines[info.descriptor.peer]["state"] == "working"
+            for session in _sessions_of(info)
+        )
+        sessions: dict[str, dict[str, Any]] = {
+            id: run.row()
+            | {"working": working[id] if run.ongoing else 0}
+            | {"reason": names.in_text(run.info.reason), "dataset_name": self.datasets.get(run.info.dataset, "")}
+            for id, run in self.runs.items()
+        }
+        here = [one for one in machines.values() if one["state"] in HERE]
+        totals = {
+            "machines": len(here),
+            "working": sum(one["state"] == "working" for one in here),
+            "threads": sum(one["threads"] for one in here),
+            "memory_bytes": sum(one["memory_bytes"] for one in here),
+            "flops": sum(one["flops"] for one in machines.values()),
+            "sessions": status.sessions_running,
+            "tokens_per_s": sum(one.get("per_s", 0) for one in sessions.values() if one["unit"] == "tokens"),
+        }
+        return {
+            "unix_s": status.unix_s,
+            "totals": totals,
+            "problems": [names.in_text(text) for text in self._problems(machines)],
+            "incidents": self._journal.incidents(names),
+            "sessions": sessions,
+            "machines": machines,
+            "events": self._journal.events(names),
+            "releases": list(map(_release, reversed(self.releases))),
+            "talk": list(self._talk()),
+        }
+
+    def _machines(self, nodes: Sequence[m.NodeInfo], names: Names) -> dict[str, dict[str, Any]]:
+        peers: list[str] = [info.descriptor.peer for info in nodes]
+        self._colours = {peer: self._colours[peer] for peer in peers if peer in self._colours}
+        taken = set(self._colours.values())
+        free = (number for number in range(len(peers)) if number not in taken)
+        self._colours |= {peer: next(free) for peer in peers if peer not in self._colours}
+        found: dict[str, dict[str, Any]] = {}
+        for peer, info in zip(peers, nodes, strict=True):
+            row = found[peer] = machine(info, self.runs, self.credits.get(peer))
+            row |= {"colour": self._colours[peer], "why": names.in_text(row["why"])}
+            if row["state"] != "gone":  # The event of its loss may come later.
+                computes = any(one.computes for one in info.contributions)
+                (self._contributors.add if computes else self._contributors.discard)(peer)
+        self._contributors &= found.keys()
+        counts = Counter(row["name"] for row in found.values())
+        for peer, row in found.items():
+            row["name"] += f" ({peer[:6]})" * (counts[row["name"]] > 1)
+        return found
+
+    def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
+        """What somebody has to look at."""
+        for age, run in enumerate(self.runs.values()):
+            info, name = run.info, run.info.name or run.info.shown_model
+            if info.state == "waiting":
+                yield f"{name} waits: {info.reason}"
+            elif not age and info.state in ("failed", "suspended") and info.reason != REQUESTED:
+                yield f"{name} {'has failed' if info.state == 'failed' else 'is suspended'}: {info.reason}"
+            elif run.ongoing and run.full:
+                yield f"The checkpoints of {name} wait for space: {run.full}"
+        if not any(one["state"] in HERE for one in machines.values()):
+            yield "No machine takes work: `dcnr join` or `dcnr pnode` adds one."
+
+    def _talk(self) -> Iterator[dict[str, Any]]:
+        """The models that read text, those of sessions first. ``chat``: it has a chat template; others continue a text."""
+        chats = {info.id: bool(info.release.chat_template) for info in self.releases}
+        for id, run in self.runs.items():
+            if (record := run.record) is not None and record.tokenizer and run.info.committed_step:
+                title = f"{run.info.name or run.info.shown_model} (step {run.info.committed_step:,})"
+                chat = chats.get(release_in(record.init), False)
+                yield {"model": id, "title": title, "chat": chat, "context": record.context}
+        for info in sorted(self.releases, key=lambda info: (not info.current, -info.added_unix_s)):
+            if info.release.reads:
+                title = info.release.name + f" ({CURRENT})" * info.current
+                yield {"model": info.id, "title": title, "chat": chats[info.id]}
+
+
+def _sessions_of(info: m.NodeInfo) -> set[str]:
+    """The sessions for which a PNode hosts VNodes or computes microbatches."""
+    return {entry.partition("/")[0] for entry in info.vnodes} | {
+        one.session for one in info.contributions if one.computes
+    }
+
+
+def _release(info: ReleaseInfo) -> dict[str, Any]:
+    release = info.release
+    return {
+        "id": info.id,
+        "name": release.name,
+        "model": info.shown_model,
+        "bytes": release.size_bytes,
+        "added_unix_s": info.added_unix_s,
+        "current": info.current,
+        "licence": release.licence,
+        "origin": ", ".join(f"{key} {str(value)[:40]}" for key, value in release.origin.items()),
+    }

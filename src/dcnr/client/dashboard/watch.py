@@ -1,0 +1,221 @@
+"""Asks a network for what its page shows, as long as somebody looks. All viewers share the questions."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Self
+
+from dcnr.client.dashboard import details
+from dcnr.client.dashboard.runs import WatchedRun
+from dcnr.client.dashboard.view import View
+from dcnr.client.requests import Requests
+from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.ids import Incarnation
+from dcnr.protocol import messages as m
+from dcnr.session.dataset import Manifest
+from dcnr.session.record import Record
+
+logger = logging.getLogger(__name__)
+
+RARELY = 5
+"""Releases and credit are asked for in every so many rounds."""
+LINGER = 30
+"""Rounds without a viewer after which everything is forgotten. A page that is loaded again need not wait for all curves."""
+PUBLIC = ("totals", "unix_s")
+"""The parts of the state that need no key."""
+
+
+class Watch:
+    """Implements :class:`dcnr.gateway.ports.Watched`. Use it as an asynchronous context manager."""
+
+    def __init__(self, client: Requests) -> None:
+        self._client, self._limits = client, client.limits
+        self._state: Mapping[str, Any] = {}
+        self._changed = asyncio.Event()
+        self._heard = asyncio.Event()
+        """Set by each event of a session's stream."""
+        self._viewers = 0
+        self._ended = False
+        self._watching: asyncio.Task[None] | None = None
+        self._streams: dict[str, asyncio.Task[None]] = {}
+        """That of the event log under '', and those of sessions."""
+        self._view = View(self._limits)
+        self._orchestrator: m.Descriptor | None = None
+        self._sequences: dict[str, tuple[Incarnation, int]] = {}
+        """By orchestrator, its start and the sequence number of the newest event that was read from its log."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.end()
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.wait({self._watching})
+
+    def end(self) -> None:
+        """End the states of all viewers."""
+        self._ended = True
+        self._changed.set()
+
+    async def states(self, *, keyed: bool) -> AsyncGenerator[Mapping[str, Any]]:
+        self._viewers += 1
+        try:
+            if self._watching is None or self._watching.done():
+                self._state, self._watching = {}, asyncio.create_task(self._watch())
+                self._watching.add_done_callback(self._over)
+            watching = self._watching
+            while not self._ended and not watching.done():
+                changed, state = self._changed, self._state
+                if state and keyed:
+                    yield {"keyed": True, **state}
+                elif state:
+                    away = {"away": "No orchestrator answers."} if "away" in state else {}
+                    yield {"keyed": False, **{name: state[name] for name in PUBLIC if name in state}, **away}
+                await changed.wait()
+        finally:
+            self._viewers -= 1
+
+    def _publish(self, state: Mapping[str, Any]) -> None:
+        changed, self._changed, self._state = self._changed, asyncio.Event(), state
+        changed.set()
+
+    def _over(self, task: asyncio.Task[None]) -> None:
+        """Viewers connect again."""
+        _log_failure(task)
+        if task is self._watching:
+            self._publish({})
+
+    # --- questions ------------------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        loop, unseen, rounds = asyncio.get_running_loop(), 0, 0
+        try:
+            while unseen < LINGER:
+                try:
+                    if not rounds:
+                        await self._load_histories()
+                    begun = loop.time()
+                    self._publish(await self._patiently(everything=rounds % RARELY == 0))
+                    rounds, pause_s = rounds + 1, 10 * (loop.time() - begun)
+                except DCNRError as error:
+                    self._away(str(error))
+                    pause_s = 0.0
+                await asyncio.sleep(min(max(pause_s, self._limits.page_interval_s), self._limits.http_silence_s))
+                unseen = 0 if self._viewers else unseen + 1
+        finally:
+            streams, self._streams = self._streams.values(), {}
+            self._view, self._orchestrator, self._sequences = View(self._limits), None, {}
+            for stream in streams:
+                stream.cancel()
+            await asyncio.gather(*streams, return_exceptions=True)
+
+    async def _load_histories(self) -> None:
+        """Start the streams, and give them a moment to bring curves and evaluations, so that the first state is complete."""
+        await self._patiently(everything=False)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * self._limits.page_interval_s):
+                while not all(run.loaded for run in self._view.runs.values()):
+                    self._heard.clear()
+                    await self._heard.wait()
+
+    async def _patiently(self, *, everything: bool) -> dict[str, Any]:
+        """Viewers hear that it takes long, but the questions stay open: a slow line needs the time, and so does the client to turn from
+        an orchestrator that hangs to another one."""
+        asking = asyncio.create_task(self._ask(everything=everything))
+        try:
+            while not (await asyncio.wait({asking}, timeout=self._limits.http_silence_s))[0]:
+                self._away("it takes long")
+            return asking.result()
+        finally:
+            asking.cancel()
+
+    def _away(self, reason: str) -> None:
+        said = reason if reason.startswith("no orchestrator answers") else f"No orchestrator answers: {reason}"
+        self._publish({**self._state, "away": said})
+
+    async def _ask(self, *, everything: bool) -> dict[str, Any]:
+        client, view = self._client, self._view
+        status = await client.status()
+        view.sessions(await client.sessions())
+        nodes = await client.nodes()
+        if everything:
+            view.releases = await client.releases()
+            with suppress(Refused):  # Older orchestrators have no credit.
+                view.credits = {one.peer: one for one in (await client.credit()).credits} if status.community else {}
+        view.datasets = {
+            id: view.datasets[id] if id in view.datasets else await self._dataset_name(id)
+            for id in {run.info.dataset for run in view.runs.values()}
+        }
+        self._follow(status.descriptor)
+        return view.state(status, nodes)
+
+    async def _dataset_name(self, id: str) -> str:
+        try:
+            return Manifest.from_bytes((await self._client.dataset(id))[1]).name
+        except Unreachable:
+            raise
+        except DCNRError:  # It may have been deleted.
+            return ""
+
+    # --- streams --------------------------------------------------------------------------------------------
+
+    def _follow(self, orchestrator: m.Descriptor) -> None:
+        """Begin the streams that are missing, also after an error, and end those that nobody needs."""
+        runs, known = self._view.runs, self._orchestrator
+        other = known is None or (known.peer, known.incarnation) != (orchestrator.peer, orchestrator.incarnation)
+        self._orchestrator = orchestrator
+        for id, stream in list(self._streams.items()):
+            if stream.done() or (id not in runs if id else other):
+                self._streams.pop(id).cancel()
+        self._begin("", partial(self._log, orchestrator))
+        for id, run in runs.items():
+            if run.ongoing or not run.complete or run.seen < min(run.info.step, run.info.committed_step):
+                self._begin(id, partial(self._session, run))
+
+    def _begin(self, id: str, read: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if id not in self._streams:
+            self._streams[id] = asyncio.create_task(read())
+            self._streams[id].add_done_callback(_log_failure)
+
+    async def _log(self, orchestrator: m.Descriptor) -> None:
+        incarnation, after = self._sequences.get(orchestrator.peer, (None, 0))
+        wanted = m.FollowEvents(after=after if incarnation == orchestrator.incarnation else 0, follow=True)
+        async with aclosing(self._client.stream(wanted)) as records:
+            async for record in records:
+                assert isinstance(record, m.EventRecord)
+                self._sequences[orchestrator.peer] = orchestrator.incarnation, record.sequence
+                self._view.take(record, logged=True, source=orchestrator.peer)
+
+    async def _session(self, run: WatchedRun) -> None:
+        wanted = m.FollowSession(session=run.info.session, after_step=run.seen, evaluations=True)
+        async with aclosing(self._client.stream(wanted, watched=True)) as records:
+            async for record in records:
+                assert isinstance(record, m.EventRecord)
+                # The log only has the events of its own orchestrator. Those without a number are repetitions.
+                elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
+                self._view.take(record, logged=False, source=run.info.owner if elsewhere and record.sequence else "")
+                self._heard.set()
+
+    # --- details --------------------------------------------------------------------------------------------
+
+    async def model(self, session: str) -> Mapping[str, Any]:
+        info = await self._client.find(session)
+        _, definition = await self._client.network(info.network)
+        return await asyncio.to_thread(details.vnodes, definition, Record.from_bytes(info.record))
+
+    async def datasets(self) -> list[Mapping[str, Any]]:
+        return [details.dataset(id, Manifest.from_bytes(data)) for id, data in reversed(await self._client.datasets())]
+
+    async def samples(self, dataset: str) -> Mapping[str, Any]:
+        return await details.samples(self._client, Manifest.from_bytes((await self._client.dataset(dataset))[1]))
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    """Errors of the network are shown on the page, and what has failed is begun again."""
+    if not task.cancelled() and (error := task.exception()) is not None and not isinstance(error, DCNRError):
+        logger.error("watching the network has failed", exc_info=error)

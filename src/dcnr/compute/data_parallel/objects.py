@@ -1,0 +1,172 @@
+"""What contributors exchange: sums, updates and complete weights, as objects in the home.
+
+They are written from the parts of a model, and read into them, one slice at a time (:mod:`dcnr.compute.data_parallel.shards`). How the model is cut
+into parts changes no byte. Their series are:
+
+- of a sum: the whole numbers of all trained parameters; the sums of squares of their rows; for each slice, 1 if all gradients were finite;
+- of an update: the whole numbers of the changes; the widths of their rows; the widths of the next gradients;
+- of weights: for each size of elements, all weights and widths that have it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from itertools import zip_longest
+
+import numpy as np
+import torch
+
+from dcnr.compute.backend import DTYPES
+from dcnr.compute.data_parallel import shards
+from dcnr.compute.data_parallel.entropy_coding import Array
+from dcnr.compute.data_parallel.partition import Part
+from dcnr.compute.data_parallel.shards import Form, Label, Spread, joined, labels
+from dcnr.compute.data_parallel.whole_model import WholeModel
+from dcnr.compute.quantization import row_count, smallest
+from dcnr.compute.state import is_shared, layout
+from dcnr.errors import ComputeError
+from dcnr.ids import SessionId, Sha256
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.runtime.ports import Content, Objects
+
+
+class Exchanged:
+    """Of one session. Every method may raise :class:`ComputeError`."""
+
+    def __init__(self, session: SessionId, objects: Objects, whole: WholeModel, parts: Mapping[str, Part]) -> None:
+        """``parts``: by the hosts of ``whole``."""
+        self._session, self._objects = t.shared(session), objects
+        network = whole.network
+        specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
+        values = Spread((part, spec.elements) for part, spec in specs)
+        rows = Spread((part, row_count(spec.shape)) for part, spec in specs)
+        self._sum, self._update = (values, rows), (values, rows, rows)
+        shared = [
+            (DTYPES[dtype].itemsize, parts[whole.hosts[vnode]], math.prod(shape))
+            for vnode in whole.holders
+            for key, (dtype, shape) in layout(network, whole.recipe, vnode).items()
+            if is_shared(key)
+        ]
+        self._weights = {
+            size: Spread((part, count) for its, part, count in shared if its == size)
+            for size in sorted({size for size, _, _ in shared})
+        }
+
+    # --- sums --------------------------------------------------------------------------------------------------
+
+    def write_sum(self, task: t.WriteSum, microbatches: t.Microbatches, *, finite: bool) -> t.Sliced:
+        written, digests = [], []
+        for label in labels("sum", task.step, task.slices, microbatches):
+            found = [
+                joined([part.read_sum(task.step, series, first, end) for part, first, end in spread.ranges(label)])
+                for series, spread in enumerate(self._sum)
+            ]
+            found.append(np.full(1, finite, np.uint8))
+            written.append(self._write(label, found))
+            if task.digests:
+                typed = zip(found, self._forms(label), strict=True)
+                digests.append(shards.digest(label, [each.astype(dtype, copy=False) for each, (_, dtype) in typed]))
+        return t.Sliced(slices=tuple(written), microbatches=microbatches, digests=tuple(digests))
+
+    def read_sum(self, label: Label, sha256: Sha256) -> list[Array]:
+        return self._read(label, sha256, self._forms(label))
+
+    def _forms(self, label: Label) -> tuple[Form, ...]:
+        return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.slices, "uint8")
+
+    def add_sum(self, label: Label, found: Sequence[Array]) -> None:
+        """Add the numbers and the squares of a slice to the gradients of the states."""
+        for series, spread in enumerate(self._sum):
+            for part, first, values in spread.pieces(label, found[series]):
+                part.add_sum(label.step, series, first, values)
+
+    def add_slices(self, task: t.AddSlices) -> t.Written | t.Unusable:
+        if not task.parts:
+            raise ComputeError("there are no slices to add")
+        covered: set[int] = set()
+        for _, microbatches in task.parts:
+            expect_new(microbatches, covered)
+            covered.update(microbatches)
+        total: list[Array] = []
+        for number, ((sha256, microbatches), digest) in enumerate(zip_longest(task.parts, task.digests)):
+            label = label_of(task, microbatches)
+            try:
+                found = self.read_sum(label, sha256)
+            except ComputeError as error:
+                return t.Unusable(part=number, reason=str(error))
+            # No gradient that is not finite is added to a sum.
+            if not found[2].all() or (digest and shards.digest(label, found) != digest):
+                return t.Unusable(part=number, reason=f"object {sha256[:12]} is not finite, or not what was signed")
+            if total:
+                total[0] += found[0]
+                total[1] += found[1]
+            total = total or found
+            del found  # Its memory is free for the next one.
+        return self._write(label_of(task, tuple(sorted(covered))), total)
+
+    # --- updates and weights -----------------------------------------------------------------------------------
+
+    def write_update(self, slices: Sequence[Label]) -> t.Sliced:
+        def read(label: Label, series: int, spread: Spread[Part]) -> Array:
+            return joined([part.read_update(series, first, end) for part, first, end in spread.ranges(label)])
+
+        series = list(enumerate(self._update))
+        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in slices))
+
+    def read_update(self, step: int, slices: Sequence[Sha256]) -> None:
+        """It waits in the parts, in the smallest dtype, so that a wrong slice changes nothing."""
+        forms = [(each.count, dtype) for each, dtype in zip(self._update, ("int32", "uint32", "uint32"), strict=True)]
+        for label, sha256 in _labelled("update", step, slices):
+            found = self._read(label, sha256, forms)
+            found[0] = smallest(torch.from_numpy(found[0])).numpy()
+            for series, spread in enumerate(self._update):
+                for part, first, values in spread.pieces(label, found[series]):
+                    part.put_update(series, first, values)
+
+    def write_weights(self, slices: Sequence[Label]) -> t.Sliced:
+        def read(label: Label, size: int, spread: Spread[Part]) -> Array:
+            return joined([part.read_weights(size, first, end) for part, first, end in spread.ranges(label)])
+
+        series = self._weights.items()
+        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in slices))
+
+    def read_weights(self, step: int, slices: Sequence[Sha256]) -> None:
+        forms = [(spread.count, f"u{size}") for size, spread in self._weights.items()]
+        for label, sha256 in _labelled("weights", step, slices):
+            for (size, spread), found in zip(self._weights.items(), self._read(label, sha256, forms), strict=True):
+                for part, first, values in spread.pieces(label, found):
+                    part.put_weights(size, first, values)
+
+    # --- objects -----------------------------------------------------------------------------------------------
+
+    def _write(self, label: Label, found: Sequence[Array]) -> t.Written:
+        data = shards.to_bytes(label, found)
+        return t.Written(sha256=put(self._objects, self._session, data), size_bytes=len(data))
+
+    def _read(self, label: Label, sha256: Sha256, forms: Sequence[Form]) -> list[Array]:
+        try:
+            return shards.from_bytes(label, self._objects.read(self._session, sha256), forms)
+        except ValueError as error:
+            raise ComputeError(f"object {sha256[:12]} refused: {error}") from error
+
+
+def put(objects: Objects, session: SessionId, data: Content) -> Sha256:
+    """Write an object. Raises :class:`ComputeError`."""
+    try:
+        return objects.write(session, data)
+    except OSError as error:
+        raise ComputeError(f"the home cannot be written: {error}") from error
+
+
+def _labelled(kind: shards.Kind, step: int, slices: Sequence[Sha256]) -> list[tuple[Label, Sha256]]:
+    return list(zip(labels(kind, step, len(slices)), slices, strict=True))
+
+
+def label_of(task: t.AddSum | t.AddSlices, microbatches: t.Microbatches) -> Label:
+    return Label(kind="sum", step=task.step, slice=task.slice, slices=task.slices, microbatches=microbatches)
+
+
+def expect_new(microbatches: t.Microbatches, covered: set[int]) -> None:
+    if common := covered.intersection(microbatches):
+        raise ComputeError(f"microbatch {min(common)} is in a sum that was added before")

@@ -1,0 +1,252 @@
+"""The tensors of a contributor for some VNodes, or for all: states, published weights, gradients of microbatches and their sums.
+
+A part does what :mod:`dcnr.compute.data_parallel.executor` tells it, which keeps the accounts. Arguments and results of its public methods are
+plain values, tensors and arrays, so it may be on another machine. Its *series* are those of :mod:`dcnr.compute.data_parallel.objects`, without the
+tensors of other parts.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.compute.backend import DTYPES, view
+from dcnr.compute.data_parallel.entropy_coding import Array
+from dcnr.compute.data_parallel.shards import Series
+from dcnr.compute.data_parallel.whole_model import Changes, Outcome, Outputs, WholeModel
+from dcnr.compute.published_weights import Published
+from dcnr.compute.quantization import Change, WholeGradients, row_count
+from dcnr.compute.segment_program import Saved
+from dcnr.compute.state import VNodeState, is_shared, layout
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.runtime.ports import Content
+
+_Sums = dict[VNodeId, WholeGradients]
+
+
+@dataclass(slots=True, kw_only=True)
+class _Step:
+    """A *run* is one computation of a microbatch. The same microbatch may have several."""
+
+    weights: dict[VNodeId, Published]
+    over: bool = False
+    graphs: dict[tuple[int, int], Saved] = field(default_factory=dict)
+    """By run and segment, between forward and backward."""
+    runs: dict[int, _Sums] = field(default_factory=dict)
+    """Gradients without credit. Complete ones have the smallest dtype."""
+    sum: _Sums = field(default_factory=dict)
+
+    def expect_needed(self) -> None:
+        """End the computation of a microbatch that nobody needs, because others have completed the step."""
+        if self.over:
+            raise ComputeError("the step is over")
+
+    def reader(self, vnode: VNodeId) -> Callable[[str, torch.dtype], Tensor]:
+        def weight(name: str, dtype: torch.dtype) -> Tensor:
+            self.expect_needed()
+            return self.weights[vnode].weight(name, dtype)
+
+        return weight
+
+
+class Part:
+    """Any thread may call :meth:`forward`, :meth:`backward`, :meth:`drop` and :meth:`stop`; the others are called one after another."""
+
+    def __init__(self, whole: WholeModel, host: str, *, updates: bool, threads: int) -> None:
+        """It has the VNodes of ``host``. ``updates``: with their optimizers. ``threads``: how many compute at once, at most."""
+        self._whole, self._network, self._recipe, self._updates = whole, whole.network, whole.recipe, updates
+        self._vnodes = [vnode for vnode in whole.holders if whole.hosts[vnode] == host]
+        self._trained = [vnode for vnode in whole.trained if whole.hosts[vnode] == host]
+        self._specs = [(vnode, spec) for vnode in self._trained for spec in self._network.vnodes[vnode].parameters]
+        self._last = next((each.index for each in whole.segments if each.host == host and each.backward), None)
+        """The segment whose backward completes the gradients."""
+        self._threads = threading.Semaphore(threads)
+        self._states: dict[VNodeId, VNodeState] = {}
+        self._steps: dict[int, _Step] = {}
+        self._changes: Changes = {}
+        self._arrived: dict[int, list[Array]] = {}
+        """By series, the update that another process has made."""
+
+    # --- states ------------------------------------------------------------------------------------------------
+
+    def load(self, vnode: VNodeId, source: bytes | None, begin: bool) -> None:
+        """A state object, or else what the seed says. ``begin``: it is of another session, so only its weights count."""
+        network, recipe = self._network, self._recipe
+        if source is None:
+            state = VNodeState.initial(network, recipe, vnode, training=True)
+        else:
+            state = (VNodeState.begin if begin else VNodeState.load)(network, recipe, vnode, source, training=True)
+        self._states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
+
+    def allocate(self) -> None:
+        """In place of :meth:`load`: states whose weights follow (:meth:`put_weights`)."""
+        for vnode in self._vnodes:
+            tensors = {
+                key: torch.empty(shape, dtype=DTYPES[dtype])
+                for key, (dtype, shape) in layout(self._network, self._recipe, vnode).items()
+                if is_shared(key)
+            }
+            self._states[vnode] = VNodeState(self._network, self._recipe, vnode, tensors)
+
+    def state(self, vnode: VNodeId) -> Content:
+        return self._states[vnode].state_object()
+
+    def hashes(self, back: int) -> dict[VNodeId, str]:
+        """Of the weights and widths, as they were so many updates ago."""
+        found = {}
+        for vnode, state in self._states.items():
+            published, digest = state.published[-1 - back], hashlib.sha256()
+            for name, tensor in (*published.weights.items(), *published.widths.items()):
+                digest.update(f"{name} {tensor.nbytes}\n".encode())
+                digest.update(view(tensor))
+            found[vnode] = digest.hexdigest()
+        return found
+
+    def read_weights(self, series: int, first: int, end: int) -> Array:
+        """``series``: the bytes of an element."""
+        return self._weights(series).between(first, end)
+
+    def put_weights(self, series: int, first: int, values: Array) -> None:
+        self._weights(series).put(first, values)
+
+    def _weights(self, size: int) -> Series:
+        tensors = (each for vnode in self._vnodes for _, each in sorted(self._states[vnode].shared().items()))
+        return Series.of([each for each in tensors if each.itemsize == size])
+
+    # --- microbatches ------------------------------------------------------------------------------------------
+
+    def begin(self, step: int, ahead: int) -> None:
+        """Microbatches of a step may come. ``ahead``: the number of updates before its own."""
+        self._steps[step] = _Step(weights={vnode: state.published[ahead] for vnode, state in self._states.items()})
+        self._changes = {}
+
+    def stop(self, step: int | None) -> None:
+        """Let the microbatches of a step fail soon; ``None`` = of all."""
+        for number, each in list(self._steps.items()):
+            each.over |= step in (None, number)
+
+    def forward(
+        self, step: int, run: int, microbatch: int, segment: int, inputs: Sequence[Tensor], valid: Sequence[int]
+    ) -> Outputs:
+        now = self._steps[step]
+        with self._threads:
+            outputs, graph = self._whole.forward_of(
+                segment,
+                {vnode: now.reader(vnode) for vnode in now.weights},
+                inputs,
+                valid,
+                step=step,
+                first_row=microbatch * self._recipe.rows,
+                training=True,
+            )
+        if graph is not None:
+            now.graphs[run, segment] = graph
+        return outputs
+
+    def backward(
+        self, step: int, run: int, microbatch: int, segment: int, grads: Sequence[Tensor]
+    ) -> tuple[Sequence[Tensor], bool]:
+        """The gradients for earlier segments, and whether those of the weights are finite so far."""
+        now = self._steps[step]
+        with self._threads:
+            now.expect_needed()
+            sums = now.runs[run] = now.runs.get(run) or self._new_sums(step)
+            found = self._whole.programs[segment].backward(
+                now.graphs.pop((run, segment)), grads, weights=sums, microbatch=microbatch
+            )
+            for gradients in sums.values() if segment == self._last else ():
+                while gradients.multiply_one():
+                    now.expect_needed()
+                gradients.shrink()
+        return found, all(gradients.finite for gradients in sums.values())
+
+    def _new_sums(self, step: int) -> _Sums:
+        return {vnode: self._steps[step].weights[vnode].whole_gradients(step) for vnode in self._trained}
+
+    # --- sums --------------------------------------------------------------------------------------------------
+
+    def credit(self, step: int, runs: Sequence[int]) -> None:
+        """Add their gradients to the sum."""
+        now = self._steps[step]
+        now.sum = now.sum or self._new_sums(step)
+        for run in runs if self._trained else ():
+            for vnode, gradients in now.runs.pop(run).items():
+                now.sum[vnode].include(gradients)
+
+    def drop(self, step: int, runs: Sequence[int], summed: bool) -> None:
+        """Forget their gradients. ``summed``: also the sum."""
+        now = self._steps[step]
+        for run in runs:
+            now.runs.pop(run, None)
+        if summed:
+            now.sum = {}
+
+    def read_sum(self, step: int, series: int, first: int, end: int) -> Array:
+        return self._of_sums(self._steps[step].sum, series).between(first, end)
+
+    def add_sum(self, step: int, series: int, first: int, values: Array) -> None:
+        """Add to the gradients of the states."""
+        self._of_sums(self._totals(step), series).add(first, values)
+
+    def _of_sums(self, sums: _Sums, series: int) -> Series:
+        return Series.of([(sums[v].numbers, sums[v].squares)[series][spec.name] for v, spec in self._specs])
+
+    def _totals(self, step: int) -> _Sums:
+        """The gradients of the states, which begin as zeros."""
+        totals = {}
+        for vnode, spec in self._specs:
+            state = self._states[vnode]
+            total = state.gradients(step)
+            assert isinstance(total, WholeGradients)
+            if spec.name not in total.numbers:
+                rows = row_count(spec.shape)
+                total.found[spec.name] = state.form(spec.name)
+                total.numbers[spec.name] = torch.zeros((rows, spec.elements // rows), dtype=torch.int32)
+                total.squares[spec.name] = torch.zeros(rows, dtype=torch.int64)
+            totals[vnode] = total
+        return totals
+
+    # --- updates -----------------------------------------------------------------------------------------------
+
+    def squares(self, step: int, finite: bool) -> dict[VNodeId, float]:
+        """Of the complete gradients. ``finite``: whether all sums were."""
+        del self._steps[step]
+        for total in self._totals(step).values():
+            total.finite &= finite
+        return {vnode: self._states[vnode].grad_square(step) for vnode in self._trained}
+
+    def update(self, step: int, scales: Mapping[VNodeId, float]) -> dict[VNodeId, Outcome]:
+        """After :meth:`squares`. The update can be read until the next step begins."""
+        return self._whole.update_of({v: self._states[v] for v in self._trained}, step, scales, self._changes)
+
+    def read_update(self, series: int, first: int, end: int) -> Array:
+        changes = ((self._changes[v][spec.name], self._states[v].widths[spec.name]) for v, spec in self._specs)
+        return Series.of([(each.numbers, each.width, width)[series] for each, width in changes]).between(first, end)
+
+    def put_update(self, series: int, first: int, values: Array) -> None:
+        """The pieces of a series come in their order. They change nothing before :meth:`apply`."""
+        self._arrived[series] = [*(self._arrived[series] if first else ()), values]
+
+    def apply(self, step: int) -> None:
+        del self._steps[step]
+        arrived, self._arrived = self._arrived, {}
+        rows = [row_count(spec.shape) for _, spec in self._specs]
+        wholes = Series(arrived.get(0, ())).split([spec.elements for _, spec in self._specs])
+        widths, following = (
+            (torch.from_numpy(each.view(np.float32)) for each in Series(arrived.get(series, ())).split(rows))
+            for series in (1, 2)
+        )
+        for vnode in self._trained:
+            changes = {}
+            for spec in self._network.vnodes[vnode].parameters:
+                width = next(widths)
+                whole = torch.from_numpy(next(wholes)).view(len(width), -1)
+                changes[spec.name] = Change(numbers=whole, width=width), next(following)
+            self._states[vnode].apply(changes)

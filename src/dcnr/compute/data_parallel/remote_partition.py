@@ -1,0 +1,161 @@
+"""A part of a model (:mod:`dcnr.compute.data_parallel.partition`) on a member of a group: what the leader calls, and what answers there.
+
+A call or an answer is a :data:`~dcnr.runtime.ports.Parcel`: JSON, and the bytes of the tensors, arrays and objects that it names. Whoever
+changes a public method of a part raises :data:`dcnr.config.GROUP_VERSION`.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.compute import environment
+from dcnr.compute.backend import DTYPES, NAMES, view
+from dcnr.compute.data_parallel.partition import Part
+from dcnr.compute.data_parallel.whole_model import WholeModel
+from dcnr.compute.state_object import StateObject
+from dcnr.errors import ComputeError, Unreachable
+from dcnr.ids import VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.runtime.ports import Content, MemberCalls, Parcel
+from dcnr.session.record import Record
+
+_METHODS = frozenset(name for name in vars(Part) if not name.startswith("_"))
+
+
+def whole_model(task: t.Open) -> WholeModel:
+    """Its hosts are the addresses of the shares."""
+    record = Record.from_bytes(task.record.encode())
+    network = record.computed(analyse(from_canonical_json(task.definition.encode())))
+    return WholeModel(network, record.recipe, {vnode: each.address for each in task.shares for vnode in each.vnodes})
+
+
+class RemotePart:
+    """Has the public methods of a :class:`Part`, after :meth:`open`. They raise :class:`ComputeError`, also if the member is lost."""
+
+    def __init__(self, calls: MemberCalls) -> None:
+        self._calls = calls
+        self._id = secrets.token_hex(8)
+        """Late calls of an earlier process must not change this part."""
+
+    def open(self, task: t.Open, address: str) -> None:
+        """The member gives up the part that it had."""
+        self._call("open", t.pack(task, _no_tensor), address)
+
+    def close(self) -> None:
+        with suppress(ComputeError):
+            self._call("close")
+        self._calls.close()
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        if name not in _METHODS:
+            raise AttributeError(name)
+        return partial(self._call, name)
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        try:
+            return _unpacked(self._calls.call(_packed((self._id, method, arguments))))
+        except Unreachable as error:
+            raise ComputeError(f"{t.MEMBER_LOST}: {error}") from error
+
+
+class LentPart:
+    """Implements :class:`dcnr.runtime.ports.Executor` for the calls of a :class:`RemotePart`, from any thread."""
+
+    def __init__(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
+        """``tell`` hears what this machine holds."""
+        self._tell = tell
+        self._lock = threading.Lock()
+        self._held: tuple[str, Part] | None = None
+
+    def execute(self, task: Parcel) -> Parcel:
+        id, method, arguments = _unpacked(task)
+        if method == "open":
+            self._open(id, t.unpack(bytes(arguments[0])), arguments[1])
+            return _packed(None)
+        held = self._held
+        if held is None or held[0] != id:
+            raise ComputeError(f"{t.MEMBER_LOST}: it has given up its VNodes")
+        if method == "close":
+            del held
+            self.close()
+            return _packed(None)
+        if method not in _METHODS:
+            raise ComputeError(f"a pipeline stage has no method {method!r}")
+        return _packed(getattr(held[1], method)(*arguments))
+
+    def _open(self, id: str, task: t.Open, address: str) -> None:
+        self.close()
+        whole, share = whole_model(task), next(each for each in task.shares if each.address == address)
+        with self._lock:
+            self._held = id, Part(whole, address, updates=task.updates, threads=share.threads)
+        self._tell(f"computing {len(share.vnodes)} of the {len(whole.hosts)} VNodes of session {task.session[:8]}")
+
+    def close(self) -> None:
+        """Give up the part, and its memory."""
+        with self._lock:
+            held, self._held = self._held, None
+        if held is not None:
+            held[1].stop(None)
+            del held
+            environment.return_freed_memory()
+            self._tell("this machine has given up its VNodes")
+
+
+def _no_tensor(ref: object) -> memoryview:
+    raise AssertionError("the task has no tensors")
+
+
+def _packed(value: Any) -> Parcel:
+    contents: list[Content | memoryview] = []
+
+    def plain(each: Any) -> Any:
+        if isinstance(each, tuple | list):
+            return [plain(item) for item in each]
+        if isinstance(each, dict):
+            return {"items": {key: plain(item) for key, item in each.items()}}
+        if isinstance(each, Tensor):
+            contents.append(view(each))
+            return {"tensor": NAMES[each.dtype], "shape": each.shape}
+        if isinstance(each, np.ndarray):
+            contents.append(each.view(np.uint8).data)
+            return {"array": each.dtype.str}
+        if isinstance(each, bytes | StateObject):
+            contents.append(each)
+            return {}
+        return each
+
+    return json.dumps(plain(value)), contents
+
+
+def _unpacked(parcel: Parcel) -> Any:
+    contents = iter(parcel[1])
+
+    def made(each: Any) -> Any:
+        match each:
+            case list():
+                return tuple(map(made, each))
+            case {"items": items}:
+                return {VNodeId(key): made(item) for key, item in items.items()}
+            case {"tensor": dtype, "shape": shape}:
+                tensor = torch.empty(shape, dtype=DTYPES[dtype])  # Kernels need the alignment of torch.
+                view(tensor)[:] = next(contents)
+                return tensor
+            case {"array": dtype}:
+                return np.frombuffer(next(contents), dtype)
+            case dict():
+                return next(contents)
+        return each
+
+    return made(json.loads(parcel[0]))

@@ -1,0 +1,194 @@
+"""A step of a complete model in one process, as the reference computes it, and the processes that share the microbatches of a session."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from torch import Tensor
+
+from dcnr.compute.backend import canonical
+from dcnr.compute.quantization import Change
+from dcnr.compute.segment_program import Parameters, Saved, SegmentProgram
+from dcnr.compute.state import VNodeState
+from dcnr.compute.weight_gradients import Gradients
+from dcnr.ids import VNodeId
+from dcnr.model.network import Network, Segment
+from dcnr.session.recipe import Recipe, grad_scale
+
+HERE = ""
+"""The host that is this process."""
+Changes = dict[VNodeId, dict[str, Change]]
+"""By VNode and parameter."""
+Outputs = tuple[Sequence[Tensor], Sequence[float], Sequence[tuple[str, float]]]
+"""Of the forward of a segment: tensors, losses and squares, as in :class:`~dcnr.compute.segment_program.Forwarded`."""
+Outcome = tuple[bool, Sequence[tuple[str, float]]]
+"""Of the update of a VNode: whether its weights are finite, and its metrics."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Passed:
+    """A microbatch after forward."""
+
+    losses: tuple[float, ...]
+    """Of each cost, unweighted."""
+    squares: tuple[tuple[str, float], ...]
+    """As in :class:`~dcnr.compute.segment_program.Forwarded`."""
+    saved: dict[int, Saved] = field(default_factory=dict)
+    """By segment. Backward consumes it, to free memory."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stepped:
+    """The updates of a step. ``grad_scale`` is 1 without clipping and with clipping by VNode."""
+
+    grad_scale: float
+    metrics: tuple[tuple[str, float], ...]
+    not_finite: tuple[VNodeId, ...]
+
+
+class WholeModel:
+    """See the module's docstring. It has no state of its own, so threads can share it."""
+
+    def __init__(self, network: Network, recipe: Recipe, placement: Mapping[VNodeId, str] | None = None) -> None:
+        """``placement``: as if these hosts computed the VNodes. It cannot change a bit."""
+        self.network, self.recipe = network, recipe
+        self.hosts = placement or dict.fromkeys(network.order, HERE)
+        self.segments = network.segments(self.hosts)
+        self.programs = tuple(SegmentProgram(network, segment) for segment in self.segments)
+        self.holders = tuple(vnode for vnode, info in network.vnodes.items() if info.parameters)
+        definition = network.definition
+        self.columns = tuple(
+            dict.fromkeys([*(i.column for i in definition.inputs), *(cost.target for cost in definition.costs)])
+        )
+        """Those that a microbatch needs."""
+        # In the order of ``nodes``, which is also the order of the sum over squares.
+        self.trained = tuple(
+            node.id for node in definition.nodes if network.vnodes[node.id].trainable and network.uses(node.id)
+        )
+
+    def forward(
+        self,
+        parameters: Parameters,
+        columns: Mapping[str, Tensor],
+        valid_targets: Sequence[int],
+        *,
+        step: int,
+        first_row: int,
+        training: bool,
+    ) -> Passed:
+        """``columns`` [rows, ...]. ``valid_targets``: for each cost, of the whole step."""
+        saved: dict[int, Saved] = {}
+
+        def run(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
+            outputs, graph = self.forward_of(
+                segment.index, parameters, inputs, valid, step=step, first_row=first_row, training=training
+            )
+            if graph is not None:
+                saved[segment.index] = graph
+            return outputs
+
+        return replace(self.forward_by(run, columns, valid_targets), saved=saved)
+
+    def forward_by(
+        self,
+        run: Callable[[Segment, Sequence[Tensor], Sequence[int]], Outputs],
+        columns: Mapping[str, Tensor],
+        valid_targets: Sequence[int],
+    ) -> Passed:
+        """Pass a microbatch from segment to segment. ``run`` calls :meth:`forward_of`, wherever the segment is."""
+        definition = self.network.definition
+        edges: dict[int, Tensor] = {}
+        losses = [0.0] * len(definition.costs)
+        squares: list[tuple[str, float]] = []
+        for segment in self.segments:
+            inputs = [
+                *(edges.pop(edge) for edge in segment.in_edges),
+                *(columns[definition.inputs[index].column] for index in segment.inputs),
+                *(columns[definition.costs[index].target] for index in segment.costs),
+            ]
+            outputs, its_losses, its_squares = run(segment, inputs, [valid_targets[index] for index in segment.costs])
+            edges.update(zip(segment.out_edges, outputs, strict=True))
+            for index, loss in zip(segment.costs, its_losses, strict=True):
+                losses[index] = loss
+            squares += its_squares
+        return Passed(losses=tuple(losses), squares=tuple(squares))
+
+    def forward_of(
+        self,
+        segment: int,
+        parameters: Parameters,
+        inputs: Sequence[Tensor],
+        valid_targets: Sequence[int],
+        *,
+        step: int,
+        first_row: int,
+        training: bool,
+    ) -> tuple[Outputs, Saved | None]:
+        """Of one segment."""
+        done = self.programs[segment].forward(
+            parameters=parameters,
+            inputs=inputs,
+            valid_targets=valid_targets,
+            seed=self.recipe.seed,
+            step=step,
+            first_row=first_row,
+            training=training,
+            apart=self.recipe.weight_gradients == "step",
+        )
+        # A tensor that leaves a segment may be sent to another PNode, so its memory layout must not matter.
+        return (tuple(map(canonical, done.outputs)), done.losses, done.squares), done.saved
+
+    def backward(self, passed: Passed, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
+        """The gradients go into ``weights``, by holder, some of them as products that are still to be computed."""
+        self.backward_by(
+            lambda segment, grads: self.programs[segment.index].backward(
+                passed.saved.pop(segment.index), grads, weights=weights, microbatch=microbatch
+            )
+        )
+
+    def backward_by(self, run: Callable[[Segment, Sequence[Tensor]], Sequence[Tensor]]) -> None:
+        """Pass the gradients of a microbatch from segment to segment."""
+        grads: dict[int, Tensor] = {}
+        for segment in reversed(self.segments):
+            if segment.backward:
+                found = run(segment, [grads.pop(edge) for edge in segment.grads_in])
+                grads.update(zip(segment.grads_out, found, strict=True))
+
+    def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> Stepped:
+        """Clip the gradients of all VNodes, and apply them."""
+        trained = {vnode: states[vnode] for vnode in self.trained}
+        squares = {vnode: state.grad_square(step) for vnode, state in trained.items()}
+        return self.update_by(lambda scales: self.update_of(trained, step, scales), squares)
+
+    def update_by(
+        self, run: Callable[[Mapping[VNodeId, float]], Mapping[VNodeId, Outcome]], squares: Mapping[VNodeId, float]
+    ) -> Stepped:
+        """``squares``: of the gradients. ``run`` calls :meth:`update_of` with their factors, wherever the VNodes are."""
+        norm, each = self.recipe.clip_norm, self.recipe.clips_vnode
+        scale = 1.0 if each else grad_scale([squares[vnode] for vnode in self.trained], norm)
+        found = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
+        return Stepped(
+            grad_scale=scale,
+            metrics=tuple(metric for vnode in self.trained for metric in found[vnode][1]),
+            not_finite=tuple(vnode for vnode in self.trained if not found[vnode][0]),
+        )
+
+    def update_of(
+        self,
+        states: Mapping[VNodeId, VNodeState],
+        step: int,
+        scales: Mapping[VNodeId, float],
+        changes: Changes | None = None,
+    ) -> dict[VNodeId, Outcome]:
+        """Of some VNodes. ``changes`` gets the rounded changes of their weights."""
+        found: dict[VNodeId, Outcome] = {}
+        for vnode, state in states.items():
+            applied = state.update(
+                step=step,
+                learning_rate=self.recipe.learning_rate(step),
+                grad_scale=scales[vnode],
+                changes=None if changes is None else changes.setdefault(vnode, {}),
+            )
+            found[vnode] = applied.finite, applied.metrics
+        return found

@@ -1,0 +1,45 @@
+"""How far two results of the same computation are from each other, which two machines have rounded differently."""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+from torch import Tensor
+
+from dcnr.compute.philox import signs
+from dcnr.protocol.messages import Deviation
+from dcnr.trust.tolerance import SKETCH
+
+_CHUNK = 1 << 20
+"""Elements that are converted to float64 at once, which limits the temporary memory. A multiple of ``SKETCH``."""
+
+
+@np.errstate(invalid="ignore", over="ignore")
+def deviation(ours: Tensor, theirs: Tensor) -> Deviation:
+    """Of ``theirs`` from ``ours``. Whole numbers are equal, or their error is infinite, as it is for values that are not finite.
+
+    The sketch is that of Charikar, Chen and Farach-Colton (2002): every element is added to one of a few sums, with a random sign.
+    """
+    sketch = np.zeros(SKETCH)
+    norm = difference = 0.0
+    finite = True
+    left, right = ours.reshape(-1), theirs.reshape(-1)
+    draw = signs("deviation")
+    for first in range(0, left.numel(), _CHUNK):
+        one, other = (part[first : first + _CHUNK].double().numpy() for part in (left, right))
+        usable = np.isfinite(other)
+        if not usable.all():
+            finite, other = False, np.where(usable, other, 0.0)
+        apart = other - one
+        norm += float(one @ one)
+        difference += float(apart @ apart)
+        padded = np.zeros(-(-len(apart) // SKETCH) * SKETCH)
+        padded[: len(apart)] = apart * draw(len(apart))
+        sketch += padded.reshape(-1, SKETCH).sum(axis=0)
+    scale = math.sqrt(norm) or 1.0
+    exact = ours.is_floating_point() or difference == 0.0
+    known = finite and exact and (norm > 0.0 or difference == 0.0) and math.isfinite(difference)
+    return Deviation(
+        error=math.sqrt(difference) / scale if known else math.inf, sketch=tuple((sketch / scale).tolist())
+    )

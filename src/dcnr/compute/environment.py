@@ -1,0 +1,136 @@
+"""Settings that must be made before torch is imported, because they change bits or speed.
+
+The number of threads decides how sums are split, so it is part of the numeric class. OpenMP and MKL read it once, at their
+import. Therefore this module only imports torch inside :func:`prepare`.
+
+Portable settings hold every library to the code that it has for AVX2, whatever else the CPU can do and whoever made it.
+They are read at import, too.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import platform
+import sys
+from functools import cache
+from typing import Final
+
+from dcnr.errors import Unavailable, UsageError
+
+INSTALL_TORCH: Final = "pip install 'torch>=2.13' --index-url https://download.pytorch.org/whl/cpu"
+"""For messages: the CPU build. Without the index, pip installs one with CUDA on Linux, which is several times as large."""
+
+_PORTABLE: Final = {
+    "ATEN_CPU_CAPABILITY": "avx2",
+    "ONEDNN_MAX_CPU_ISA": "AVX2",
+    # For what is left of MKL. On CPUs of other vendors than Intel it takes its automatic choice instead.
+    "MKL_CBWR": "AVX2,STRICT",
+    # Haswell was the first CPU with AVX2. OpenBLAS takes the same code for AMD's Zen.
+    "OPENBLAS_CORETYPE": "Haswell",
+    "NPY_DISABLE_CPU_FEATURES": "X86_V4 AVX512_ICL AVX512_SPR",
+}
+_X86_64: Final = ("x86_64", "AMD64")
+_M_TRIM_THRESHOLD = -1
+_M_TOP_PAD = -2
+_M_MMAP_MAX = -4
+_M_ARENA_MAX = -8
+"""Parameters of glibc's ``mallopt`` (malloc.h)."""
+
+
+def variables(threads: int, portable: bool = False) -> dict[str, str]:
+    """What must stand in the environment of a process that computes, before it imports numpy or torch."""
+    count = str(threads)
+    found = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
+    return found | _PORTABLE | {"OPENBLAS_NUM_THREADS": count} if portable else found
+
+
+def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> None:
+    """Set the number of threads for all kernels of this process, and import torch.
+
+    ``portable``: compute with kernels that are meant to give the same bits on every x86 CPU from AVX2 on. Call it once,
+    before anything else imports torch (``portable``: or numpy); a second call must ask for the same, unless this process was ``forked``
+    from one that had imported torch, and has computed nothing yet. Raises
+    :class:`~dcnr.errors.UsageError` if torch already runs with other settings, or the CPU lacks AVX2, and
+    :class:`~dcnr.errors.Unavailable` if torch is not installed.
+    """
+    if threads < 1:
+        raise UsageError(f"threads must be at least 1, found {threads}")
+    wanted = variables(threads, portable)
+    imported = "torch" in sys.modules
+    if portable:
+        _expect_portable(wanted)
+    if not imported:
+        os.environ.update(wanted)
+    try:
+        import torch
+    except ModuleNotFoundError as error:
+        if error.name != "torch":
+            raise
+        raise Unavailable(f"computing needs torch, which is not installed here: {INSTALL_TORCH}") from error
+
+    if imported and torch.get_num_threads() != threads and not forked:
+        raise UsageError(
+            f"torch was already imported with {torch.get_num_threads()} threads, but {threads} are requested: "
+            "the number of threads changes bits and must stay the same in a process"
+        )
+    torch.set_num_threads(threads)
+    if torch.get_num_interop_threads() != 1:
+        torch.set_num_interop_threads(1)
+    # This is what torch.use_deterministic_algorithms does, which also imports the compilers (see optimizers.py).
+    torch.set_deterministic_debug_mode("error")
+    # Deterministic mode would otherwise fill every new tensor, which costs time without a benefit:
+    # no kernel here reads uninitialised memory.
+    torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
+    if portable:
+        if not torch.cpu._is_avx2_supported():
+            raise UsageError("portable kernels are for x86 CPUs with AVX2, which this one lacks")
+        from dcnr.compute.portable import install
+
+        install()
+    keep_freed_memory()
+
+
+@cache
+def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...], float]:
+    """Load torch. Returns the numeric class, its inputs and the speed in GFLOP/s."""
+    # Set the number of threads before torch is loaded, because it changes bits.
+    prepare(threads, portable=portable)
+    from dcnr.compute.numeric_class import measure
+
+    found = measure(threads, portable)
+    return_freed_memory()
+    return found
+
+
+def _expect_portable(wanted: dict[str, str]) -> None:
+    """Raises :class:`UsageError` where the settings are not to be had, or come too late."""
+    if platform.machine() not in _X86_64:
+        raise UsageError(f"portable kernels are for x86 CPUs with AVX2, found {platform.machine()}")
+    loaded = [name for name in ("numpy", "torch") if name in sys.modules]
+    if loaded and any(os.environ.get(name) != value for name, value in wanted.items()):
+        raise UsageError(
+            f"{' and '.join(loaded)} had been imported before the portable settings stood in the environment, which are read "
+            "only then: start a new process"
+        )
+
+
+def keep_freed_memory() -> None:
+    """Make glibc reuse freed tensors instead of returning them to the kernel (measured: page faults cost up to a tenth).
+
+    Other C libraries are not changed. This cannot change a bit. Threads that have allocated before keep a heap of
+    their own: a process that starts some before :func:`prepare` calls this first.
+    """
+    if platform.libc_ver()[0] != "glibc":
+        return
+    mallopt = ctypes.CDLL(None).mallopt
+    mallopt(_M_ARENA_MAX, 1)
+    mallopt(_M_MMAP_MAX, 0)
+    mallopt(_M_TRIM_THRESHOLD, 1 << 30)
+    mallopt(_M_TOP_PAD, 16 << 20)
+
+
+def return_freed_memory() -> None:
+    """Return free memory to the operating system after a session, so that an idle PNode does not occupy it (glibc only)."""
+    if platform.libc_ver()[0] == "glibc":
+        ctypes.CDLL(None).malloc_trim(0)

@@ -1,0 +1,246 @@
+"""Runs compute tasks (:mod:`dcnr.pnode.tasks`) with torch on the calling thread."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import torch
+from torch import Tensor
+
+from dcnr.compute import environment
+from dcnr.compute.backend import NAMES, view
+from dcnr.compute.deviation import deviation
+from dcnr.compute.segment_program import Parameters, Saved, SegmentProgram
+from dcnr.compute.state import VNodeState
+from dcnr.compute.weight_gradients import Gradients
+from dcnr.ids import NetworkId, Sha256, VNodeId
+from dcnr.machine import TensorRef
+from dcnr.model.network import Network, Segment
+from dcnr.pnode.tasks import (
+    Backward,
+    BackwardDone,
+    Compare,
+    CompareDone,
+    Forward,
+    ForwardDone,
+    Load,
+    Loaded,
+    Snapshot,
+    SnapshotDone,
+    States,
+    Summarize,
+    Summarized,
+    Update,
+    UpdateDone,
+)
+from dcnr.protocol.messages import MetricValue
+from dcnr.runtime.ports import TensorTable
+from dcnr.session.recipe import grad_scale
+from dcnr.trust.bounds import Measure
+
+PROGRAMS_MOST = 64
+"""Number of compiled segments that are kept. A program is small and fast to create, so the oldest is dropped first."""
+DIRECTION_PARTS = 32
+"""Numbers by which the direction of a tensor is told. More of them find no more."""
+
+
+class TorchExecutor:
+    """Implements :class:`dcnr.runtime.ports.Executor`. Call :func:`~dcnr.compute.environment.prepare` first.
+
+    Every task may raise :class:`~dcnr.errors.ComputeError`; then its partial results are dropped.
+    """
+
+    def __init__(self, table: TensorTable) -> None:
+        self._table = table
+        self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], SegmentProgram] = {}
+        self._apart: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
+        """Those with products that may wait, the oldest first. A VNode that is given up takes its own along."""
+        self._loaded = False
+        """States were loaded since the last forward."""
+        self._idle_s = 0.0
+        """Spent since the last task that told its seconds: between tasks, and by those that tell none."""
+
+    def execute(self, task: Any) -> Any:
+        """The result dataclass that belongs to the task's type."""
+        match task:
+            case Load():
+                return self._load(task)
+            case Forward():
+                return self._forward(task)
+            case Backward():
+                return self._backward(task)
+            case Summarize():
+                return self._summarize(task)
+            case Update():
+                return self._update(task)
+            case Snapshot():
+                return self._snapshot(task)
+            case Compare():
+                pairs = zip(self._tensors(task.ours), self._tensors(task.theirs), strict=True)
+                return CompareDone(deviations=tuple(deviation(ours, theirs) for ours, theirs in pairs))
+            case _:
+                raise AssertionError(f"not a compute task: {task!r}")
+
+    def _load(self, task: Load) -> Loaded:
+        self._loaded = True
+        if task.source is None:
+            state = VNodeState.initial(task.network, task.recipe, task.vnode, training=task.training)
+        else:
+            source = self._table.get(task.source)
+            make = VNodeState.begin if task.begin else VNodeState.load
+            state = make(task.network, task.recipe, task.vnode, source, training=task.training)
+        return Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
+
+    def _forward(self, task: Forward) -> ForwardDone:
+        begun = time.perf_counter()
+        if self._loaded:
+            # Making states leaves gaps between them, which no later tensor fills completely.
+            self._loaded = False
+            environment.return_freed_memory()
+        measures = tuple(
+            Measure(norm=_norm(tensor), direction=_direction(tensor)) for tensor in self._tensors(task.measured)
+        )
+        done = self._program(task.network, task.segment).forward(
+            parameters=self._parameters(task.states, training=task.training),
+            inputs=self._tensors(task.inputs),
+            valid_targets=task.valid_targets,
+            seed=task.recipe.seed,
+            step=task.step,
+            first_row=task.first_row,
+            training=task.training,
+            apart=task.recipe.weight_gradients == "step",
+            results=task.results,
+            top_k=task.top_k,
+        )
+        return ForwardDone(
+            outputs=put(self._table, done.outputs),
+            results=put(self._table, done.results),
+            saved=None if done.saved is None else self._table.put(done.saved),
+            losses=done.losses,
+            correct=done.correct,
+            seconds=time.perf_counter() - begun,
+            squares=_values(done.squares),
+            measures=measures,
+        )
+
+    def _backward(self, task: Backward) -> BackwardDone:
+        begun = time.perf_counter()
+        measures = tuple(Measure(norm=_norm(tensor)) for tensor in self._tensors(task.measured))
+        saved: Saved = self._table.get(task.saved)
+        weights = {vnode: state.gradients(task.step) for vnode, state in self._states(task.states)}
+        try:
+            grads = self._program(task.network, task.segment).backward(
+                saved,
+                self._tensors(task.grads),
+                weights=weights,
+                microbatch=task.microbatch,
+            )
+        finally:
+            # The task owns this reference, also if it fails.
+            self._table.release(task.saved)
+        for gradients in weights.values():
+            gradients.multiply(through=task.microbatch - task.apart_most)
+            if gradients.oldest() is not None:
+                self._apart[gradients] = None
+        return BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)
+
+    def use_idle_time(self) -> bool:
+        """One product of a weight's gradient. One that torch refuses is left to the task that needs it, which reports it."""
+        begun = time.perf_counter()
+        while (gradients := next(iter(self._apart), None)) is not None:
+            with suppress(RuntimeError):
+                if gradients.multiply_one():
+                    self._idle_s += time.perf_counter() - begun
+                    return True
+            del self._apart[gradients]
+        return False
+
+    def _spent(self, begun: float) -> float:
+        """Seconds since ``begun``, and those between tasks that nobody was told of."""
+        idle_s, self._idle_s = self._idle_s, 0.0
+        return time.perf_counter() - begun + idle_s
+
+    def _summarize(self, task: Summarize) -> Summarized:
+        begun = time.perf_counter()
+        summaries = []
+        for vnode, state in self._states(task.states):
+            square = state.grad_square(task.step)
+            # A sum of squares preserves NaN and infinity, so one number is enough.
+            summaries.append((vnode, square, square - square == 0.0))
+        self._idle_s += time.perf_counter() - begun
+        return Summarized(summaries=tuple(summaries))
+
+    def _update(self, task: Update) -> UpdateDone:
+        begun = time.perf_counter()
+        learning_rate = task.recipe.learning_rate(task.step)
+        not_finite: list[VNodeId] = []
+        metrics: list[tuple[str, float]] = []
+        for vnode, state in self._states(task.states):
+            scale = task.grad_scale
+            if task.recipe.clips_vnode:
+                scale *= grad_scale([state.grad_square(task.step)], task.recipe.clip_norm)
+            applied = state.update(step=task.step, learning_rate=learning_rate, grad_scale=scale)
+            metrics += applied.metrics
+            if not applied.finite:
+                not_finite.append(vnode)
+        hashes = tuple((vnode, state.sha256()) for vnode, state in self._states(task.states)) if task.hashes else ()
+        return UpdateDone(
+            not_finite=tuple(not_finite), seconds=self._spent(begun), metrics=_values(metrics), hashes=hashes
+        )
+
+    def _snapshot(self, task: Snapshot) -> SnapshotDone:
+        return SnapshotDone(
+            copies=tuple((vnode, self._table.put(state.state_object())) for vnode, state in self._states(task.states))
+        )
+
+    def _program(self, network: Network, segment: Segment) -> SegmentProgram:
+        key = (network.id, network.rewrites, segment)
+        program = self._programs.get(key)
+        if program is None:
+            if len(self._programs) >= PROGRAMS_MOST:
+                del self._programs[next(iter(self._programs))]
+            program = self._programs[key] = SegmentProgram(network, segment)
+        return program
+
+    def _states(self, states: States) -> list[tuple[VNodeId, VNodeState]]:
+        return [(vnode, self._table.get(handle)) for vnode, handle in states]
+
+    def _parameters(self, states: States, *, training: bool) -> Parameters:
+        return {vnode: state.reader(training=training) for vnode, state in self._states(states)}
+
+    def _tensors(self, refs: Sequence[TensorRef]) -> list[Tensor]:
+        return [self._table.get(ref.handle) for ref in refs]
+
+
+def put(table: TensorTable, tensors: Sequence[Tensor]) -> tuple[TensorRef, ...]:
+    """Results, with their digests."""
+    return tuple(
+        TensorRef(
+            handle=table.put(tensor),
+            shape=tuple(tensor.shape),
+            dtype=NAMES[tensor.dtype],
+            digest=hashlib.sha256(view(tensor)).hexdigest(),
+        )
+        for tensor in tensors
+    )
+
+
+def _norm(tensor: Tensor) -> float:
+    values = tensor if tensor.is_floating_point() else tensor.float()
+    return float(torch.linalg.vector_norm(values, dtype=torch.float32))
+
+
+def _direction(tensor: Tensor) -> tuple[float, ...]:
+    """The sum over the rows, of which every :data:`DIRECTION_PARTS`-th element is added up."""
+    total = tensor.sum(0, dtype=torch.float32).flatten()
+    padded = torch.nn.functional.pad(total, (0, -len(total) % DIRECTION_PARTS))
+    return tuple(padded.view(-1, DIRECTION_PARTS).sum(0).tolist())
+
+
+def _values(measured: Sequence[tuple[str, float]]) -> tuple[MetricValue, ...]:
+    return tuple(MetricValue(name=name, value=value) for name, value in measured)

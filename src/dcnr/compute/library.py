@@ -1,0 +1,280 @@
+"""The functions for kernels of the catalogue: torch, and a few that it lacks.
+
+No function changes its arguments. Only the angles of rotary positions are kept between calls.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from dcnr.compute.backend import DTYPES
+from dcnr.compute.fanout import fan_out
+from dcnr.compute.philox import dropout_mask, fixed_pattern
+from dcnr.model.node_type import HEAD_CHUNK, Call, Library, Settings, compute_dtype
+from dcnr.model.types import CATALOGUE
+
+
+class TorchLibrary:
+    """Implements :class:`dcnr.model.node_type.Library`."""
+
+    torch: Any = torch
+
+    def __init__(self, functional: Any = functional) -> None:
+        """``functional``: :mod:`torch.nn.functional`, or what stands for it."""
+        self.functional = functional
+
+    def dtype(self, settings: Settings) -> torch.dtype:
+        return DTYPES[compute_dtype(settings)]
+
+    def fan_out(self, tensor: Tensor, count: int) -> tuple[Tensor, ...]:
+        return fan_out(tensor, (False,) * count)
+
+    def rotate(
+        self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
+    ) -> Tensor:
+        cos, sin = angles(tensor.shape[1], tensor.shape[3], theta, scaling, rope_type, original_len, tensor.dtype)
+        turned: Tensor = _Rotate.apply(tensor, cos, sin)  # type: ignore[no-untyped-call]
+        return turned
+
+    def dropout_mask(self, call: Call, tensor: Tensor, rate: float) -> Tensor:
+        return dropout_mask(
+            seed=call.seed,
+            vnode=call.vnode,
+            step=call.step,
+            first_row=call.first_row,
+            shape=tuple(tensor.shape),
+            rate=rate,
+            dtype=tensor.dtype,
+        )
+
+    def fixed_pattern(self, seed: int, length: int, rate: float) -> Tensor:
+        return fixed_pattern(seed=seed, length=length, rate=rate)
+
+    def ranks(self, scores: Tensor, target: Tensor, ignored: int) -> Tensor:
+        return _ranks(scores, target, ignored)
+
+    def head_cross_entropy(
+        self,
+        x: Tensor,
+        weight: Tensor,
+        target: Tensor,
+        *,
+        ignored: int,
+        smoothing: float,
+        z: float,
+        ranks: Tensor | None = None,
+        gradient: Tensor | None = None,
+    ) -> Tensor:
+        total: Tensor = _HeadCrossEntropy.apply(  # type: ignore[no-untyped-call]
+            x, weight, target, ignored, smoothing, z, ranks, gradient
+        )
+        return total
+
+
+LIBRARY: Final[Library] = TorchLibrary()
+
+
+def valid_targets(type_name: str, settings: Settings, target: Tensor) -> int:
+    """Number of valid targets of a cost: those that are not ignored, or all elements if none can be."""
+    ignored = CATALOGUE[type_name].ignored(settings)
+    return target.numel() if ignored is None else int((target != ignored).sum())
+
+
+_RANKED_AT_ONCE: Final = 1 << 18
+"""Number of scores that are compared at a time, so that the comparisons need 1 MiB whatever the size of the batch."""
+
+
+def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:
+    """See :meth:`dcnr.model.node_type.Library.ranks`."""
+    count, classes = scores.shape
+    ranks = torch.empty(count, dtype=torch.int64)
+    order = torch.arange(classes)
+    size = max(1, _RANKED_AT_ONCE // classes)
+    for first in range(0, count, size):
+        rows = slice(first, first + size)
+        valid = target[rows] != ignored
+        # An ignored target may not be a valid class.
+        own = torch.where(valid, target[rows], 0).unsqueeze(1)
+        part = scores[rows]
+        score = part.gather(1, own)
+        # Torch compares float32 into float32, and adds it up, ten times as fast as booleans. It is exact up to 2**24.
+        counted = torch.empty(part.shape, dtype=torch.float32)
+        before = torch.gt(part, score, out=counted).sum(dim=1).long()
+        tied = torch.eq(part, score, out=counted).sum(dim=1).gt(1).nonzero().squeeze(1)
+        before[tied] += ((part[tied] == score[tied]) & (order < own[tied])).sum(dim=1)
+        ranks[rows] = torch.where(valid, before, classes)
+    return ranks
+
+
+# --- rotary positions --------------------------------------------------------------------------------------
+
+
+_LLAMA3_TURNS: Final = (1.0, 4.0)
+_YARN_TURNS: Final = (1.0, 32.0)
+"""Rotations with fewer turns in the original length than the first number are slow, those with more than the second are fast.
+All published models use these numbers."""
+
+
+@functools.lru_cache(maxsize=32)
+def angles(
+    length: int, size: int, theta: float, scaling: float, rope_type: str, original_len: int, dtype: torch.dtype
+) -> tuple[Tensor, Tensor]:
+    """cos and sin [T, 1, size / 2], computed in float64 and rounded once."""
+    powers = torch.arange(0, size, 2, dtype=torch.float64) / size
+    places = torch.arange(length, dtype=torch.float64)
+    speeds = theta**-powers
+    if rope_type == "linear":
+        places = places / scaling
+    else:
+        fast = _fast(speeds, size, theta, rope_type, original_len)
+        speeds = speeds * (fast + (1.0 - fast) / scaling)
+    turns = torch.outer(places, speeds).unsqueeze(1)
+    return turns.cos().to(dtype), turns.sin().to(dtype)
+
+
+def _fast(speeds: Tensor, size: int, theta: float, rope_type: str, original_len: int) -> Tensor:
+    """For each rotation 1 if it is fast, 0 if it is slow, and a number between them for those between."""
+    if rope_type == "llama3":
+        least, most = _LLAMA3_TURNS
+        turns = speeds * (original_len / (2.0 * math.pi))
+        return ((turns - least) / (most - least)).clamp(0.0, 1.0)
+    # Yarn goes by the index of the rotation. Limits and rounding are those of transformers, also where they are odd.
+    last, first = (
+        size * math.log(original_len / (turns * 2.0 * math.pi)) / (2.0 * math.log(theta)) for turns in _YARN_TURNS
+    )
+    begin, end = max(math.floor(first), 0), min(math.ceil(last), size - 1)
+    width = end - begin or 0.001
+    return 1.0 - ((torch.arange(size // 2, dtype=torch.float64) - begin) / width).clamp(0.0, 1.0)
+
+
+class _Rotate(torch.autograd.Function):
+    """Apply rotary positions to [rows, T, heads, size]: element i is rotated with element i + size / 2."""
+
+    @staticmethod
+    def forward(ctx: Any, tensor: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
+        ctx.save_for_backward(cos, sin)
+        return _rotated(tensor, cos, sin, 1.0)
+
+    @staticmethod
+    def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor, None, None]:
+        cos, sin = ctx.saved_tensors
+        return _rotated(grads[0], cos, sin, -1.0), None, None
+
+
+def _rotated(tensor: Tensor, cos: Tensor, sin: Tensor, direction: float) -> Tensor:
+    turned = torch.empty(tensor.shape, dtype=tensor.dtype)
+    half = tensor.shape[-1] // 2
+    first, second = tensor[..., :half], tensor[..., half:]
+    torch.mul(first, cos, out=turned[..., :half]).addcmul_(second, sin, value=-direction)
+    torch.mul(second, cos, out=turned[..., half:]).addcmul_(first, sin, value=direction)
+    return turned
+
+
+# --- a head and its cost in one ----------------------------------------------------------------------------
+
+
+class _HeadCrossEntropy(torch.autograd.Function):
+    """Cross entropy of ``x @ weight.T``, computed for a chunk of positions at a time: for a large vocabulary, all logits do not
+    fit into memory.
+
+    If the gradient of the sum is known beforehand, each chunk's logits also give the gradients at once. Otherwise backward
+    computes the logits a second time from the log-sums, with the same bits, which costs a third more time.
+    """
+
+    @staticmethod
+    def forward(
+        ctx: Any,
+        x: Tensor,
+        weight: Tensor,
+        target: Tensor,
+        ignored: int,
+        smoothing: float,
+        z: float,
+        ranks: Tensor | None,
+        gradient: Tensor | None,
+    ) -> Tensor:
+        chunk = max(1, HEAD_CHUNK // weight.shape[0])
+        counts = target != ignored
+        # An ignored target may not be a valid class. Replace it by the first class; its loss does not count.
+        classes = torch.where(counts, target, 0).unsqueeze(1)
+        sums = torch.empty(x.shape[0], dtype=x.dtype)
+        total = torch.zeros((), dtype=x.dtype)
+        needs_x, needs_weight, *_ = ctx.needs_input_grad
+        ctx.gradients = None
+        if gradient is not None and (needs_x or needs_weight):
+            ctx.gradients = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, gradient, needs_weight)
+        for first in range(0, x.shape[0], chunk):
+            rows = slice(first, first + chunk)
+            logits = functional.linear(x[rows], weight)
+            if ranks is not None:
+                ranks[rows] = _ranks(logits, target[rows], ignored)
+            lse = torch.logsumexp(logits, dim=-1, out=sums[rows])
+            losses = lse - (1.0 - smoothing) * logits.gather(1, classes[rows]).squeeze(1)
+            if smoothing:
+                losses -= smoothing * logits.mean(dim=-1)
+            if z:
+                losses += z * lse.square()
+            total += losses.mul_(counts[rows]).sum()
+            if ctx.gradients is not None:
+                ctx.gradients.add(rows, logits, lse)
+        ctx.save_for_backward(x, weight, classes, counts, sums)
+        ctx.settings = smoothing, z, chunk
+        return total
+
+    @staticmethod
+    def backward(ctx: Any, *grads: Tensor) -> tuple[Tensor | None, ...]:
+        x, weight, classes, counts, sums = ctx.saved_tensors
+        smoothing, z, chunk = ctx.settings
+        # Without another reference, autograd takes the gradients over instead of copying them.
+        found, ctx.gradients = ctx.gradients, None
+        if found is None or not torch.equal(found.gradient, grads[0]):
+            found = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, grads[0], ctx.needs_input_grad[1])
+            for first in range(0, x.shape[0], chunk):
+                rows = slice(first, first + chunk)
+                found.add(rows, functional.linear(x[rows], weight), sums[rows])
+        return found.x, found.weight, None, None, None, None, None, None
+
+
+class _HeadGradients:
+    """Gradients of the cross entropy of ``x @ weight.T``, to which each chunk of positions adds its part, in their order."""
+
+    def __init__(
+        self,
+        x: Tensor,
+        weight: Tensor,
+        classes: Tensor,
+        counts: Tensor,
+        smoothing: float,
+        z: float,
+        chunk: int,
+        gradient: Tensor,
+        needs_weight: bool,
+    ) -> None:
+        """``gradient``: that of the sum over all positions."""
+        self.gradient = gradient
+        self.x = torch.empty_like(x)
+        self.weight = torch.zeros_like(weight) if needs_weight else None
+        self._given = x, weight, classes, smoothing, z
+        self._factors = (gradient * counts).unsqueeze(1)
+        self._picked = torch.full((chunk, 1), smoothing - 1.0, dtype=x.dtype)
+
+    def add(self, rows: slice, logits: Tensor, lse: Tensor) -> None:
+        """Changes ``logits``, those of ``rows``; ``lse`` are their log-sums."""
+        x, weight, classes, smoothing, z = self._given
+        lse = lse.unsqueeze(1)
+        slope = logits.sub_(lse).exp_()
+        if z:
+            slope *= 1.0 + 2.0 * z * lse
+        slope.scatter_add_(1, classes[rows], self._picked[: slope.shape[0]])
+        if smoothing:
+            slope -= smoothing / weight.shape[0]
+        slope *= self._factors[rows]
+        torch.mm(slope, weight, out=self.x[rows])
+        if self.weight is not None:
+            self.weight.addmm_(slope.t(), x[rows])

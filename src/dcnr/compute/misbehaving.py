@@ -1,0 +1,134 @@
+"""Gives compute tasks wrong results on purpose, as :mod:`dcnr.pnode.audit.misbehaving` decides."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from dcnr.compute.executor import put
+from dcnr.compute.state import VNodeState
+from dcnr.machine import TensorRef
+from dcnr.pnode.audit.misbehaving import Change, Lie, Misbehaviour
+from dcnr.pnode.tasks import (
+    Backward,
+    BackwardDone,
+    Forward,
+    ForwardDone,
+    Snapshot,
+    SnapshotDone,
+    States,
+    Update,
+    UpdateDone,
+)
+from dcnr.runtime.ports import Executor, TensorTable
+
+SCALE = 1.05
+NOISE = 0.1
+"""Standard deviation of the noise, relative to each element."""
+CORRUPTION = 0.01
+"""What a stored weight has too much."""
+
+
+class MisbehavingExecutor:
+    """Implements :class:`dcnr.runtime.ports.Executor` around an honest one.
+
+    Wrong tensors have the right shape and dtype, and digests of what they contain. Whole numbers stay right: with other ones,
+    such as tokens beyond the vocabulary, tasks of other PNodes would fail.
+    """
+
+    def __init__(self, executor: Executor, table: TensorTable, misbehaviour: Misbehaviour) -> None:
+        self._executor = executor
+        self._table = table
+        self._misbehaviour = misbehaviour
+        self._last: dict[tuple[bool, int], Sequence[Tensor]] = {}
+        """The right results of the last microbatch, by (whether forward, segment)."""
+
+    def execute(self, task: Any) -> Any:
+        """The result dataclass that belongs to the task's type."""
+        lie = self._misbehaviour.lie(task)
+        if lie is None:
+            return self._executor.execute(task)
+        match task:
+            case Forward():
+                given = self._tensors(task.inputs)
+                forward: ForwardDone = self._executor.execute(task)
+                return replace(forward, outputs=self._sent(lie, (True, task.segment.index), given, forward.outputs))
+            case Backward():
+                given = self._tensors(task.grads)
+                backward: BackwardDone = self._executor.execute(task)
+                return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
+            case Update() if lie.change is Change.FLIPPED:
+                return self._executor.execute(replace(task, grad_scale=-task.grad_scale))
+            case Update():
+                with self._put_back(task.states) as states:
+                    update: UpdateDone = self._executor.execute(task)
+                hashes = tuple((state.vnode, state.sha256()) for state in states if task.hashes)
+                return replace(update, hashes=hashes)
+            case Snapshot():
+                with self._put_back(task.states) as states:
+                    for state in states:
+                        for parameter in state.parameters.values():
+                            parameter.add_(CORRUPTION)
+                    done: SnapshotDone = self._executor.execute(task)
+                    for _, copy in done.copies:
+                        self._table.get(copy).detach()
+                    return done
+            case _:
+                raise AssertionError(f"no lie about {task!r}")
+
+    def _tensors(self, refs: Sequence[TensorRef]) -> list[Tensor]:
+        return [self._table.get(ref.handle) for ref in refs]
+
+    def _sent(
+        self, lie: Lie, of: tuple[bool, int], given: Sequence[Tensor], results: tuple[TensorRef, ...]
+    ) -> tuple[TensorRef, ...]:
+        """What is sent in place of ``results``. ``given``: the inputs of the task."""
+        right = self._tensors(results)
+        last = self._last.get(of, ())
+        if lie.change in (Change.COPIED, Change.STALE):
+            self._last[of] = right
+        others = (*given, *last) if lie.change is Change.COPIED else last
+        generator = torch.Generator().manual_seed(lie.noise)
+        wrong = [
+            _wrong(lie.change, tensor, others, generator) if tensor.is_floating_point() else tensor for tensor in right
+        ]
+        for ref in results:
+            self._table.release(ref.handle)
+        return put(self._table, wrong)
+
+    @contextmanager
+    def _put_back(self, states: States) -> Iterator[list[VNodeState]]:
+        """Afterwards, the weights are those from before."""
+        found: list[VNodeState] = [self._table.get(handle) for _, handle in states]
+        before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in found]
+        try:
+            yield found
+        finally:
+            for state, weights in zip(found, before, strict=True):
+                for name, tensor in weights.items():
+                    state.parameters[name].copy_(tensor)
+
+
+def _wrong(change: Change, right: Tensor, others: Sequence[Tensor], generator: torch.Generator) -> Tensor:
+    """``others``: tensors that may take the place of the right one, the best first."""
+    match change:
+        case Change.ZERO:
+            return torch.zeros_like(right)
+        case Change.NAN:
+            return torch.full_like(right, math.nan)
+        case Change.SCALED:
+            return right * SCALE
+        case Change.FLIPPED:
+            return -right
+        case Change.NOISY:
+            noise = torch.randn(right.shape, generator=generator)
+            return right * (1.0 + NOISE * noise).to(right.dtype)
+        case _:
+            fits = (other for other in others if (other.shape, other.dtype) == (right.shape, right.dtype))
+            return next(fits, right)

@@ -1,0 +1,194 @@
+"""Determines which machines compute the same bits, by computing, not only by version numbers.
+
+Call :func:`~dcnr.compute.environment.prepare` first; the number of threads is part of the class.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import platform
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from dcnr.compute import optimizers
+from dcnr.compute import portable as portable_kernels
+from dcnr.compute.backend import view
+from dcnr.compute.philox import normal
+from dcnr.ids import VNodeId
+
+_ROWS, _LENGTH, _DIM, _HEADS, _CLASSES = 2, 128, 256, 4, 512
+"""Sizes that are large enough for the same blocked and vectorised code as in training, and small enough for a second."""
+
+_GFLOPS_SIZE = 512
+_GFLOPS_ROUNDS = 32
+
+
+def measure(threads: int, portable: bool = False) -> tuple[str, tuple[str, ...], float]:
+    """The class's sha256, its inputs (``name=value``), and the measured GFLOP/s in float32.
+
+    Takes about a second. The speed is not part of the class. ``portable``: as :func:`~dcnr.compute.environment.prepare` was
+    called; then who made the CPU and what else it can do is no part of it either, only what the kernels give.
+    """
+    assert torch.get_num_threads() == threads, "prepare() was called with another number of threads"
+    facts = _portable_facts(threads) if portable else _facts(threads)
+    return hashlib.sha256("\n".join(facts).encode()).hexdigest(), facts, _gflops()
+
+
+def _facts(threads: int) -> tuple[str, ...]:
+    """Sessions that exist are verified against their hash: it never changes for the same machine."""
+    return (
+        f"torch={torch.__version__}",
+        f"numpy={np.__version__}",
+        f"libc={'-'.join(platform.libc_ver())}",
+        f"machine={platform.machine()}",
+        f"cpu_vendor={cpu_vendor()}",
+        f"cpu_capability={torch.backends.cpu.get_cpu_capability()}",
+        f"threads={threads}",
+        f"kernels={_kernels_digest()}",
+    )
+
+
+def _portable_facts(threads: int) -> tuple[str, ...]:
+    lines = "".join(f"{name} {sha256}\n" for name, sha256 in kernels().items())
+    return (
+        f"portable={portable_kernels.REVISION}",
+        f"torch={torch.__version__}",
+        f"numpy={np.__version__}",
+        f"libc={'-'.join(platform.libc_ver())}",
+        f"threads={threads}",
+        f"kernels={hashlib.sha256(lines.encode()).hexdigest()}",
+    )
+
+
+def kernels() -> dict[str, str]:
+    """Name to sha256 of what a kernel gives on fixed inputs, to find the one in which two machines differ."""
+    return {name: hashlib.sha256(_bytes(tensor)).hexdigest() for name, tensor in (*_results(), *_more_results())}
+
+
+def _bytes(tensor: Tensor) -> memoryview:
+    return view(tensor.detach().contiguous())
+
+
+def cpu_vendor() -> str:
+    """The CPU's vendor, because libraries also choose code by vendor."""
+    information = Path("/proc/cpuinfo")
+    if information.exists():
+        for line in information.read_text().splitlines():
+            if line.startswith("vendor_id"):
+                return line.partition(":")[2].strip()
+    return platform.processor() or "unknown"
+
+
+def _kernels_digest() -> str:
+    digest = hashlib.sha256()
+    for _, tensor in _results():
+        digest.update(_bytes(tensor))
+    return digest.hexdigest()
+
+
+def _results() -> Iterator[tuple[str, Tensor]]:
+    """Outputs and gradients of the operations in training, for fixed inputs."""
+    for dtype in (torch.float32, torch.float64):
+        yield from _block(dtype)
+        yield f"adamw {_name(dtype)}", _adamw_step(dtype)
+    # Its optimizer computes in float32.
+    yield from _block(torch.bfloat16)
+    left, right = _fixed("left", (_DIM, _DIM), torch.float32), _fixed("right", (_DIM, _DIM), torch.float32)
+    # Muon orthogonalises in bf16.
+    yield "product bfloat16", left.bfloat16() @ right.bfloat16()
+    yield (
+        "sum and product bfloat16",
+        torch.addmm(left.bfloat16(), left.bfloat16(), right.bfloat16().T, beta=0.5, alpha=2.0),
+    )
+
+
+def _more_results() -> Iterator[tuple[str, Tensor]]:
+    """Where CPUs may differ beside that: functions, and products of which libraries have kernels of their own."""
+    for dtype in (torch.float32, torch.float64):
+        source = _fixed("left", (_DIM, _DIM), dtype)
+        for name in ("cos", "exp", "sigmoid", "sin", "tanh"):
+            yield f"{name} {_name(dtype)}", getattr(torch, name)(source)
+        for name in ("log", "rsqrt", "sqrt"):
+            yield f"{name} {_name(dtype)}", getattr(torch, name)(source.abs() + 0.1)
+        yield f"silu {_name(dtype)}", functional.silu(source)
+        yield f"softmax {_name(dtype)}", torch.softmax(source, dim=-1)
+        yield f"logsumexp {_name(dtype)}", torch.logsumexp(source, dim=-1)
+        yield f"rms_norm {_name(dtype)}", functional.rms_norm(source, (_DIM,))
+        yield f"sum {_name(dtype)}", source.sum(dim=0)
+        yield f"linear of one row {_name(dtype)}", functional.linear(source[:1], source)
+        yield f"small product {_name(dtype)}", source[:64, :32].contiguous() @ source[:32, :48].contiguous()
+        yield f"odd product {_name(dtype)}", source[:33, :255].contiguous() @ source[:255, :17].contiguous()
+
+
+def _name(dtype: torch.dtype) -> str:
+    return str(dtype).removeprefix("torch.")
+
+
+def _fixed(name: str, shape: tuple[int, ...], dtype: torch.dtype, std: float = 1.0) -> Tensor:
+    return normal(seed=0, vnode=VNodeId("numeric class"), parameter=name, shape=shape, std=std, dtype=dtype)
+
+
+def _block(dtype: torch.dtype) -> Iterator[tuple[str, Tensor]]:
+    """One layer of each kind, forward and backward."""
+
+    def fixed(name: str, *shape: int, std: float = 0.05) -> Tensor:
+        return _fixed(name, shape, dtype, std).requires_grad_()
+
+    source = fixed("source", _ROWS, _LENGTH, _DIM, std=1.0)
+    gain, shift = fixed("gain", _DIM), fixed("shift", _DIM)
+    q, k, v = (fixed(name, _DIM, _DIM) for name in "qkv")
+    up, bias, down = fixed("up", 2 * _DIM, _DIM), fixed("bias", 2 * _DIM), fixed("down", _CLASSES, 2 * _DIM)
+    normed = functional.layer_norm(source, (_DIM,), gain, shift)
+    query, key, value = (
+        functional.linear(normed, weight).view(_ROWS, _LENGTH, _HEADS, _DIM // _HEADS).transpose(1, 2)
+        for weight in (q, k, v)
+    )
+    mixed = functional.scaled_dot_product_attention(query, key, value, is_causal=True).transpose(1, 2)
+    hidden = functional.gelu(functional.linear(mixed.reshape(_ROWS, _LENGTH, _DIM), up, bias))
+    logits = functional.linear(hidden, down).view(-1, _CLASSES)
+    targets = torch.arange(logits.shape[0]) % _CLASSES
+    loss = functional.cross_entropy(logits, targets, reduction="sum")
+    outputs = {"layer_norm": normed, "attention": mixed, "gelu": hidden, "linear": logits, "cross_entropy": loss}
+    inputs = {
+        "source": source,
+        "gain": gain,
+        "shift": shift,
+        "q": q,
+        "k": k,
+        "v": v,
+        "up": up,
+        "bias": bias,
+        "down": down,
+    }
+    for name, tensor in outputs.items():
+        yield f"{name} {_name(dtype)}", tensor
+    for name, tensor in zip(inputs, torch.autograd.grad(loss, tuple(inputs.values())), strict=True):
+        yield f"gradient of {name} {_name(dtype)}", tensor
+
+
+def _adamw_step(dtype: torch.dtype) -> Tensor:
+    parameter = _fixed("parameter", (_DIM, _DIM), dtype)
+    optimizer = torch.optim.AdamW([parameter], lr=1e-3, fused=True)
+    for turn in range(2):
+        parameter.grad = _fixed(f"gradient{turn}", (_DIM, _DIM), dtype)
+        optimizers.step(optimizer)
+    return parameter
+
+
+def _gflops() -> float:
+    """Best of many short float32 products, in time that this thread ran: what else the machine does at the moment must
+    not count, and PNodes that start together on few cores must not look unequal."""
+    left, right = (_fixed(name, (_GFLOPS_SIZE, _GFLOPS_SIZE), torch.float32) for name in ("left", "right"))
+
+    def seconds() -> float:
+        begun = time.thread_time()
+        left @ right
+        return time.thread_time() - begun
+
+    return 2 * _GFLOPS_SIZE**3 / min(seconds() for _ in range(_GFLOPS_ROUNDS)) / 1e9

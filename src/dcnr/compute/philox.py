@@ -1,0 +1,113 @@
+"""The random numbers of training: raw words of the counter-based generator Philox (Salmon et al., 2011).
+
+A number only depends on its key (seed, VNode, parameter; or seed, VNode, step, row), not on earlier numbers, so placement,
+microbatches and replays do not change it. Raw words are the same in all versions of numpy; numpy's distributions and torch's
+generators are not.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.ids import VNodeId
+from dcnr.model.node_type import ParameterSpec
+
+_CHUNK = 1 << 20
+"""Number of normal values that are computed together, which limits the temporary memory to a few times 8 MiB."""
+
+
+def _key(*name: str | int) -> int:
+    return int.from_bytes(hashlib.blake2b(json.dumps(name).encode(), digest_size=16).digest(), "little")
+
+
+def _philox(*name: str | int) -> np.random.Philox:
+    return np.random.Philox(key=_key(*name))
+
+
+def normal(
+    *, seed: int, vnode: VNodeId, parameter: str, shape: tuple[int, ...], std: float, dtype: torch.dtype
+) -> Tensor:
+    """Normal(0, std) values by the method of Box and Muller (1958) on 53-bit uniforms, rounded once to ``dtype``."""
+    values = torch.empty(shape, dtype=dtype)
+    flat = values.view(-1)
+    generator = _philox("weights", seed, vnode, parameter)
+    for first in range(0, flat.numel(), _CHUNK):
+        count = min(_CHUNK, flat.numel() - first)
+        raw = generator.random_raw(count + count % 2)
+        uniform = (raw >> np.uint64(11)).astype(np.float64)
+        radius = np.sqrt(-2.0 * np.log((uniform[0::2] + 1.0) * 2.0**-53))
+        angle = uniform[1::2] * (2.0 * np.pi * 2.0**-53)
+        pairs = np.stack([radius * np.cos(angle), radius * np.sin(angle)], axis=1).reshape(-1)[:count] * std
+        flat[first : first + count].copy_(torch.from_numpy(pairs))
+    return values
+
+
+def initial(spec: ParameterSpec, *, seed: int, vnode: VNodeId, dtype: torch.dtype) -> Tensor:
+    """The initial value of a parameter."""
+    match spec.init:
+        case "normal":
+            return normal(seed=seed, vnode=vnode, parameter=spec.name, shape=spec.shape, std=spec.std, dtype=dtype)
+        case "zeros":
+            return torch.zeros(spec.shape, dtype=dtype)
+        case "ones":
+            return torch.ones(spec.shape, dtype=dtype)
+        case other:
+            raise AssertionError(other)
+
+
+def dropout_mask(
+    *, seed: int, vnode: VNodeId, step: int, first_row: int, shape: tuple[int, ...], rate: float, dtype: torch.dtype
+) -> Tensor:
+    """Mask of ``shape`` [rows, ...] that holds 0 or 1 / (1 - rate). Row r of the step's batch has its own stream of
+    32-bit words; an element is kept if its word is at least ``rate`` * 2**32."""
+    mask = torch.empty(shape, dtype=dtype)
+    rows, elements = shape[0], int(np.prod(shape[1:], dtype=np.int64))
+    threshold = np.uint32(int(rate * 2**32))
+    kept = np.empty((rows, elements), dtype=np.bool_)
+    for row in range(rows):
+        words = _philox("dropout", seed, vnode, step, first_row + row).random_raw((elements + 1) // 2)
+        np.greater_equal(words.view(np.uint32)[:elements], threshold, out=kept[row])
+    mask.view(-1).copy_(torch.from_numpy(kept).view(-1))
+    return mask.mul_(1.0 / (1.0 - rate))
+
+
+def rounding(*name: str | int) -> Callable[[int, int], np.ndarray[Any, Any]]:
+    """A function that gives a number of 16-bit words, as signed numbers, for a part of a tensor. They only depend on ``name`` and the part.
+
+    Each microbatch needs a word for each parameter, so they come from SFC64, which takes less than half the time of Philox."""
+    key = _key("rounding", *name)
+
+    def draw(part: int, count: int) -> np.ndarray[Any, Any]:
+        return np.random.SFC64([key, part]).random_raw(-(-count // 4)).view(np.int16)[:count]
+
+    return draw
+
+
+def signs(name: str) -> Callable[[int], np.ndarray[Any, Any]]:
+    """A function that gives the next so many of a sequence of random signs, -1.0 or 1.0."""
+    generator = _philox("signs", name)
+
+    def draw(count: int) -> np.ndarray[Any, Any]:
+        bits = np.unpackbits(generator.random_raw(-(-count // 64)).view(np.uint8), count=count)
+        return 1.0 - 2.0 * bits
+
+    return draw
+
+
+def fixed_pattern(*, seed: int, length: int, rate: float) -> Tensor:
+    """Booleans [length, length], True with probability ``rate``. Row r is the beginning of its own stream, so a shorter
+    pattern is a corner of a longer one."""
+    found = np.empty((length, length), dtype=np.bool_)
+    threshold = np.uint32(int(rate * 2**32))
+    for row in range(length):
+        words = _philox("mask", seed, row).random_raw((length + 1) // 2)
+        np.less(words.view(np.uint32)[:length], threshold, out=found[row])
+    pattern = torch.empty((length, length), dtype=torch.bool)
+    return pattern.copy_(torch.from_numpy(found))

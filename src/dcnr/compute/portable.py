@@ -1,0 +1,420 @@
+"""Kernels whose results do not depend on the CPU's vendor. :func:`install` replaces torch's own by them.
+
+torch's CPU wheels use Intel's MKL for matrix products and functions such as ``exp``. MKL chooses its code by the CPU's
+vendor and only guarantees equal results across vendors for its slowest code. numpy's wheels contain OpenBLAS, whose code can be
+selected (``OPENBLAS_CORETYPE``), and their own functions. So these kernels pass the tensors' memory to numpy.
+:mod:`~dcnr.compute.environment` sets the variables that are needed before the import of either library.
+
+Attention is computed for a block of queries at a time, as torch's own kernel does (Dao et al., 2022): its memory grows
+with the length, not with its square. Convolutions are products with a matrix of windows, for a block of rows at a time.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import warnings
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from dcnr.errors import UsageError
+
+REVISION: Final = 1
+"""Version of these kernels, which is part of the numeric class. Raise it with every change that can change a bit."""
+
+_SCORES_MOST = 1 << 19
+"""Largest number of scores in a block of queries: 2 MiB in float32."""
+_QUERIES_LEAST = 32
+"""Smallest number of queries in a block, so that its products stay efficient for long sequences."""
+_WINDOWS_MOST: Final = 1 << 19
+"""Largest number of elements in a block of windows, if it has more than one row: 2 MiB in float32."""
+
+_FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
+    "cos": np.cos,
+    "exp": np.exp,
+    "log": np.log,
+    "sin": np.sin,
+    "sqrt": np.sqrt,
+    "tanh": np.tanh,
+}
+
+_installed: list[torch.library.Library] = []
+"""Keeps the registration object, because torch removes the kernels when it is deleted."""
+
+
+def install() -> None:
+    """Replace the kernels of this process permanently. Raises :class:`~dcnr.errors.UsageError` if numpy has no OpenBLAS."""
+    if _installed:
+        return
+    found: Any = np.show_config(mode="dicts")
+    blas = str(found["Build Dependencies"]["blas"]["name"])
+    if "openblas" not in blas.lower():
+        raise UsageError(f"portable kernels need numpy with OpenBLAS, as pip installs it, found {blas}")
+    # oneDNN's results for bfloat16 depend on instructions that not every CPU has.
+    torch.backends.mkldnn.set_flags(_enabled=False)  # type: ignore[no-untyped-call]
+    library = torch.library.Library("aten", "IMPL")  # type: ignore[no-untyped-call]
+    _installed.append(library)
+    with warnings.catch_warnings():
+        # Replacing a kernel is intended here.
+        warnings.simplefilter("ignore")
+        for name, kernel in _kernels().items():
+            library.impl(name, kernel, "CPU")  # type: ignore[no-untyped-call]
+
+
+def _kernels() -> dict[str, Callable[..., Any]]:
+    """Kernels by the names of torch's operators."""
+    found: dict[str, Callable[..., Any]] = {
+        "mm": _product,
+        "mm.out": _product,
+        "bmm": _product,
+        "bmm.out": _product,
+        "addmm": _sum_and_product,
+        "addmm.out": _sum_and_product,
+        "addmm_": _add_product,
+        "baddbmm": _sum_and_product,
+        "baddbmm.out": _sum_and_product,
+        "baddbmm_": _add_product,
+        "mv": _matrix_vector,
+        "dot": _dot,
+        "convolution": _convolution,
+        "convolution_backward": _convolution_backward,
+        "_scaled_dot_product_flash_attention_for_cpu": _attention,
+        "_scaled_dot_product_flash_attention_for_cpu_backward": _attention_backward,
+    }
+    for name, function in _FUNCTIONS.items():
+        found |= {name: _mapped(function), f"{name}.out": _mapped(function), f"{name}_": _mapped_in_place(function)}
+    return found
+
+
+# --- products ----------------------------------------------------------------------------------------------
+
+
+def _matmul(left: Tensor, right: Tensor, out: Tensor | None = None) -> Tensor:
+    """``left @ right`` for matrices or batches of them. The result is in torch's memory, which has a fixed alignment."""
+    if out is None:
+        out = torch.empty((*left.shape[:-1], right.shape[-1]), dtype=left.dtype)
+    if left.shape[-1] == 0:
+        return out.zero_()
+    if left.data_ptr() == right.data_ptr():
+        # numpy has a special kernel for a matrix times its own transpose, which it would not use for a copy from a link.
+        right = right.clone()
+    np.matmul(_operand(left), _operand(right), out=out.detach().numpy())
+    return out
+
+
+def _operand(tensor: Tensor) -> np.ndarray[Any, Any]:
+    """The tensor's memory, copied if OpenBLAS could not read its layout."""
+    rows, columns = tensor.shape[-2:]
+    down, right = tensor.stride()[-2:]
+    if rows == 1 or columns == 1:
+        # Strides of a dimension with one element are arbitrary and must not influence the choice of the kernel.
+        tensor = tensor.clone(memory_format=torch.contiguous_format)
+    elif not ((right == 1 and down >= columns) or (down == 1 and right >= rows)):
+        tensor = tensor.contiguous()
+    return tensor.detach().numpy()
+
+
+def _wide(tensor: Tensor) -> Tensor:
+    """numpy has no bfloat16, and float32 is more precise for sums."""
+    return tensor.float() if tensor.dtype == torch.bfloat16 else tensor
+
+
+def _given(found: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
+    """The result in ``out``, or in the dtype of ``like``."""
+    return found.to(like.dtype) if out is None else out.resize_(found.shape).copy_(found)
+
+
+def _product(left: Tensor, right: Tensor, *, out: Tensor | None = None) -> Tensor:
+    shape = (*left.shape[:-1], right.shape[-1])
+    if out is not None and out.is_contiguous() and out.shape == shape and out.dtype == left.dtype != torch.bfloat16:
+        return _matmul(left, right, out)
+    return _given(_matmul(_wide(left), _wide(right)), out, left)
+
+
+def _sum_and_product(
+    added: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1, out: Tensor | None = None
+) -> Tensor:
+    """``beta * added + alpha * left @ right``."""
+    found = _matmul(_wide(left), _wide(right))
+    if alpha != 1:
+        found.mul_(alpha)
+    if beta != 0:
+        found.add_(added, alpha=beta)
+    return _given(found, out, left)
+
+
+def _add_product(into: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1) -> Tensor:
+    if beta == alpha == 1:
+        return into.add_(_matmul(_wide(left), _wide(right)))
+    return into.copy_(_sum_and_product(into, left, right, beta=beta, alpha=alpha))
+
+
+def _matrix_vector(matrix: Tensor, vector: Tensor) -> Tensor:
+    return _product(matrix, vector.unsqueeze(1)).squeeze(1)
+
+
+def _dot(left: Tensor, right: Tensor) -> Tensor:
+    return _product(left.unsqueeze(0), right.unsqueeze(1)).reshape(())
+
+
+# --- functions ---------------------------------------------------------------------------------------------
+
+
+def _map(function: Callable[..., Any], source: Tensor) -> Tensor:
+    wide = _wide(source) if source.is_floating_point() else source.float()
+    wide = wide.contiguous()
+    found = torch.empty(wide.shape, dtype=wide.dtype)
+    with np.errstate(all="ignore"):
+        function(wide.detach().numpy(), out=found.numpy())
+    return found
+
+
+def _mapped(function: Callable[..., Any]) -> Callable[..., Tensor]:
+    def kernel(source: Tensor, *, out: Tensor | None = None) -> Tensor:
+        found = _map(function, source)
+        return _given(found, out, source if source.is_floating_point() else found)
+
+    return kernel
+
+
+def _mapped_in_place(function: Callable[..., Any]) -> Callable[..., Tensor]:
+    def kernel(into: Tensor) -> Tensor:
+        return into.copy_(_map(function, into))
+
+    return kernel
+
+
+# --- attention ---------------------------------------------------------------------------------------------
+
+
+def _blocks(query: Tensor, key: Tensor, causal: bool) -> list[tuple[slice, slice]]:
+    """Blocks of queries that are computed together, with the keys to which they attend."""
+    rows, length, width = query.shape[0] * query.shape[1], query.shape[2], key.shape[2]
+    size = max(_QUERIES_LEAST, _SCORES_MOST // max(1, rows * width))
+    return [
+        (slice(first, min(first + size, length)), slice(0, min(first + size, width) if causal else width))
+        for first in range(0, length, size)
+    ]
+
+
+def _scores(query: Tensor, key: Tensor, queries: slice, keys: slice, causal: bool, mask: Tensor | None) -> Tensor:
+    """Scores of a block, [rows, heads, queries, keys], with a scaled ``query``. Hidden keys have minus infinity."""
+    found = _matmul(query[:, :, queries], key[:, :, keys].mT)
+    if mask is not None:
+        part = mask.expand(*found.shape[:2], query.shape[2], key.shape[2])[:, :, queries, keys]
+        found = found.masked_fill_(~part, -math.inf) if part.dtype == torch.bool else found.add_(part)
+    if causal:
+        hidden = torch.ones(found.shape[2:], dtype=torch.bool).triu_(queries.start + 1)
+        found.masked_fill_(hidden, -math.inf)
+    return found
+
+
+def _spread(tensor: Tensor, heads: int) -> Tensor:
+    """Keys or values for every head of the queries. Several heads in a row may share them (Ainslie et al., 2023)."""
+    share = heads // tensor.shape[1]
+    return _wide(tensor) if share == 1 else _wide(tensor).repeat_interleave(share, dim=1)
+
+
+def _gathered(grad: Tensor, heads: int) -> Tensor:
+    """The gradient of what :func:`_spread` took, summed in the order of the heads."""
+    shares = grad.view(grad.shape[0], heads, -1, *grad.shape[2:])
+    found = shares[:, :, 0]
+    for share in range(1, shares.shape[2]):
+        found = found + shares[:, :, share]
+    return found
+
+
+def _attention(
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    dropout_p: float = 0.0,
+    is_causal: bool = False,
+    *,
+    attn_mask: Tensor | None = None,
+    scale: float | None = None,
+) -> tuple[Tensor, Tensor]:
+    """Returns the result and the logarithm of the sum of each query's exponentials, which backward needs."""
+    assert dropout_p == 0.0, "torch only uses this operator without dropout"
+    rows, heads, length, size = query.shape
+    scaled, k, v = _wide(query) * (size**-0.5 if scale is None else scale), _spread(key, heads), _spread(value, heads)
+    # Use torch's layout, with adjacent heads, as the next layer reads them.
+    found = torch.empty((rows, length, heads, v.shape[3]), dtype=v.dtype).transpose(1, 2)
+    sums = torch.empty((rows, heads, length), dtype=v.dtype)
+    for queries, keys in _blocks(query, key, is_causal):
+        scores = _scores(scaled, k, queries, keys, is_causal, attn_mask)
+        highest = scores.amax(dim=-1, keepdim=True)
+        # The result of a query without keys is zero.
+        highest.masked_fill_(highest == -math.inf, 0.0)
+        array = scores.sub_(highest).numpy()
+        np.exp(array, out=array)
+        total = scores.sum(dim=-1, keepdim=True)
+        empty = total == 0.0
+        sums[:, :, queries] = _map(np.log, total).add_(highest).masked_fill_(empty, math.inf).squeeze(-1)
+        found[:, :, queries] = _matmul(scores, v[:, :, keys]).div_(total.masked_fill_(empty, 1.0))
+    return found.to(query.dtype), sums
+
+
+def _attention_backward(
+    grad_out: Tensor,
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    out: Tensor,
+    logsumexp: Tensor,
+    dropout_p: float,
+    is_causal: bool,
+    *,
+    attn_mask: Tensor | None = None,
+    scale: float | None = None,
+) -> tuple[Tensor, Tensor, Tensor]:
+    factor = query.shape[3] ** -0.5 if scale is None else scale
+    heads = query.shape[1]
+    scaled, k, v, grad = _wide(query) * factor, _spread(key, heads), _spread(value, heads), _wide(grad_out)
+    means = (grad * _wide(out)).sum(dim=-1, keepdim=True)
+    grad_q = torch.empty(query.shape, dtype=k.dtype)
+    grad_k, grad_v = torch.zeros(k.shape, dtype=k.dtype), torch.zeros(v.shape, dtype=k.dtype)
+    for queries, keys in _blocks(query, key, is_causal):
+        shares = _scores(scaled, k, queries, keys, is_causal, attn_mask)
+        array = shares.sub_(logsumexp[:, :, queries].unsqueeze(-1)).numpy()
+        np.exp(array, out=array)
+        part = grad[:, :, queries]
+        grad_v[:, :, keys] += _matmul(shares.mT, part)
+        slopes = _matmul(part, v[:, :, keys].mT).sub_(means[:, :, queries]).mul_(shares)
+        grad_q[:, :, queries] = _matmul(slopes, k[:, :, keys]).mul_(factor)
+        grad_k[:, :, keys] += _matmul(slopes.mT, scaled[:, :, queries])
+    narrow = key.shape[1]
+    return grad_q.to(query.dtype), _gathered(grad_k, narrow).to(key.dtype), _gathered(grad_v, narrow).to(value.dtype)
+
+
+# --- convolutions ------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Window:
+    """A window that slides over one or more axes. Every sequence has an entry for each axis."""
+
+    size: Sequence[int]
+    stride: Sequence[int]
+    padding: Sequence[int]
+    dilation: Sequence[int]
+    groups: int
+
+    def blocks(self, source: Tensor, places: Sequence[int]) -> Iterator[slice]:
+        """Rows of ``source`` whose windows are computed together."""
+        elements = source.shape[1] * math.prod(self.size) * math.prod(places)
+        count = max(1, _WINDOWS_MOST // max(1, elements))
+        return (slice(first, first + count) for first in range(0, source.shape[0], count))
+
+    def over(self, source: Tensor, places: Sequence[int]) -> Tensor:
+        """The windows of ``source``, [rows, channels, *size, *places], as a view of a padded copy."""
+        ends = [pad for pad in reversed(self.padding) for _ in range(2)]
+        padded = functional.pad(source, ends).contiguous()
+        row, channel, *steps = padded.stride()
+        within = [step * dilation for step, dilation in zip(steps, self.dilation, strict=True)]
+        between = [step * stride for step, stride in zip(steps, self.stride, strict=True)]
+        shape = (*source.shape[:2], *self.size, *places)
+        return padded.as_strided(shape, (row, channel, *within, *between))
+
+    def convolve(self, source: Tensor, weight: Tensor) -> Tensor:
+        """The convolution of ``source`` [rows, channels, ..]."""
+        spaces = zip(source.shape[2:], self.size, self.stride, self.padding, self.dilation, strict=True)
+        places = [(length + 2 * pad - gap * (size - 1) - 1) // step + 1 for length, size, step, pad, gap in spaces]
+        matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1)
+        found = torch.empty((source.shape[0], weight.shape[0], *places), dtype=source.dtype)
+        for rows in self.blocks(source, places):
+            part = source[rows]
+            columns = self.over(part, places).reshape(len(part), self.groups, matrices.shape[2], -1)
+            found[rows] = _matmul(matrices.expand(len(part), -1, -1, -1), columns).view(found[rows].shape)
+        return found
+
+    def gradient_of_source(self, grad: Tensor, weight: Tensor, shape: Sequence[int]) -> Tensor:
+        """The gradient of a source of this shape, for the gradient of its convolution."""
+        places = grad.shape[2:]
+        matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1).mT
+        padded = [length + 2 * pad for length, pad in zip(shape[2:], self.padding, strict=True)]
+        inner = tuple(slice(pad, pad + length) for length, pad in zip(shape[2:], self.padding, strict=True))
+        found = torch.empty(tuple(shape), dtype=grad.dtype)
+        for rows in self.blocks(found, places):
+            part = grad[rows]
+            columns = _matmul(
+                matrices.expand(len(part), -1, -1, -1),
+                part.reshape(len(part), self.groups, matrices.shape[2], -1),
+            ).view(len(part), shape[1], -1, *places)
+            total = torch.zeros((len(part), shape[1], *padded), dtype=grad.dtype)
+            for number, element in enumerate(itertools.product(*(range(size) for size in self.size))):
+                read = tuple(
+                    slice(index * gap, index * gap + step * (count - 1) + 1, step)
+                    for index, gap, step, count in zip(element, self.dilation, self.stride, places, strict=True)
+                )
+                total[:, :, *read] += columns[:, :, number]
+            found[rows] = total[:, :, *inner]
+        return found
+
+    def gradient_of_weight(self, source: Tensor, grad: Tensor, shape: Sequence[int]) -> Tensor:
+        """The gradient of a weight of this shape."""
+        places = grad.shape[2:]
+        found = torch.zeros((self.groups, shape[0] // self.groups, math.prod(shape[1:])), dtype=grad.dtype)
+        for rows in self.blocks(source, places):
+            slopes = grad[rows].transpose(0, 1).reshape(*found.shape[:2], -1)
+            columns = self.over(source[rows], places).movedim(0, 1 + len(places))
+            found += _matmul(slopes, columns.reshape(self.groups, found.shape[2], -1).mT)
+        return found.view(tuple(shape))
+
+
+def _convolution(
+    source: Tensor,
+    weight: Tensor,
+    bias: Tensor | None,
+    stride: Sequence[int],
+    padding: Sequence[int],
+    dilation: Sequence[int],
+    transposed: bool,
+    output_padding: Sequence[int],
+    groups: int,
+) -> Tensor:
+    """A transposed convolution is the gradient of the source of another convolution."""
+    window = _Window(size=weight.shape[2:], stride=stride, padding=padding, dilation=dilation, groups=groups)
+    x, w = _wide(source), _wide(weight)
+    if transposed:
+        spaces = zip(x.shape[2:], window.size, stride, padding, dilation, output_padding, strict=True)
+        lengths = [(n - 1) * step - 2 * pad + gap * (size - 1) + 1 + more for n, size, step, pad, gap, more in spaces]
+        found = window.gradient_of_source(x, w, (x.shape[0], w.shape[1] * groups, *lengths))
+    else:
+        found = window.convolve(x, w)
+    if bias is not None:
+        found += bias.view(-1, *(1 for _ in stride))
+    return found.to(source.dtype)
+
+
+def _convolution_backward(
+    grad_out: Tensor,
+    source: Tensor,
+    weight: Tensor,
+    bias_sizes: Sequence[int] | None,
+    stride: Sequence[int],
+    padding: Sequence[int],
+    dilation: Sequence[int],
+    transposed: bool,
+    output_padding: Sequence[int],
+    groups: int,
+    output_mask: Sequence[bool],
+) -> tuple[Tensor | None, Tensor | None, Tensor | None]:
+    window = _Window(size=weight.shape[2:], stride=stride, padding=padding, dilation=dilation, groups=groups)
+    grad, x, w = _wide(grad_out), _wide(source), _wide(weight)
+    of_source = of_weight = of_bias = None
+    if output_mask[0]:
+        found = window.convolve(grad, w) if transposed else window.gradient_of_source(grad, w, x.shape)
+        of_source = found.to(source.dtype)
+    if output_mask[1]:
+        read, made = (grad, x) if transposed else (x, grad)
+        of_weight = window.gradient_of_weight(read, made, w.shape).to(weight.dtype)
+    if output_mask[2]:
+        of_bias = grad.sum(dim=(0, *range(2, grad.dim()))).to(grad_out.dtype)
+    return of_source, of_weight, of_bias

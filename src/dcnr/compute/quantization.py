@@ -1,0 +1,253 @@
+"""Gradients and changes of weights as whole numbers of a common width, whose sums do not depend on their order.
+
+A width is a power of two, so multiplying and dividing by it is exact. Each row of a matrix has its own. Rounding is stochastic: up with
+the probability that makes the mean right, by words that only depend on the seed, the step, the microbatch and the names.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.compute import philox
+from dcnr.compute.weight_gradients import Gradients, Product, Term
+from dcnr.ids import VNodeId
+from dcnr.session.recipe import Recipe
+
+_RANGE: Final = 20.0
+"""What the bits of a recipe have room for, as a multiple of the root mean square. Larger values only take more bits."""
+_ROW_LEAST: Final = 2.0**-16
+"""Least mean square by which the width of a row is chosen, as a share of that of the tensor."""
+_GROWTH_MOST: Final = 4.0
+"""Factor by which a width may grow from one step to the next, so that one large gradient does not make the next ones coarse."""
+_EXPONENTS: Final = -100, 90
+"""Of widths. Within them, neither a width nor its inverse nor a sum leaves the range of float32."""
+_CHUNK: Final = 1 << 16
+"""Elements that are rounded together: they stay in the cache. Their words depend on it, so it never changes."""
+
+_Array = np.ndarray[Any, Any]
+_Draw = Callable[[int, int], _Array]
+"""Gives random words for the rows from the first number on; the second is that of the words."""
+
+
+def row_count(shape: Sequence[int]) -> int:
+    """Number of widths of a tensor."""
+    return shape[0] if len(shape) > 1 else 1
+
+
+class Rounding:
+    """Rounds gradients and changes of the parameters of one VNode."""
+
+    def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], widths: Mapping[str, Tensor]) -> None:
+        """``widths``: of the gradients, by parameter; part of the VNode's state. 0 = no gradient was known yet."""
+        self._recipe, self._vnode, self._widths = recipe, vnode, widths
+        self._count = recipe.microbatches * max(len(uses), 1)
+
+    def gradients(self, step: int, widths: Mapping[str, Tensor] | None = None) -> WholeGradients:
+        """New sums. ``widths``: those of an earlier step, in place of the newest ones."""
+        return WholeGradients(
+            widths={name: self._used(width) for name, width in (widths or self._widths).items()},
+            count=self._count,
+            draw=lambda name, use, microbatch: philox.rounding(
+                self._recipe.seed, self._vnode, name, use, step, microbatch
+            ),
+        )
+
+    def _used(self, width: Tensor) -> Tensor:
+        """Without a width, gradients up to 1 have room."""
+        first = math.ldexp(1.0, self._count.bit_length() - 31)
+        return torch.where(width == 0.0, first, width)
+
+    def learn(self, gradients: WholeGradients) -> None:
+        """Choose the widths of the next step."""
+        for name, squares in gradients.mean_squares().items():
+            if (found := _widths(squares, self._recipe.gradient_bits)) is not None:
+                width = self._widths[name]
+                torch.where(width == 0.0, found, torch.minimum(found, width * _GROWTH_MOST), out=width)
+
+    def publish(self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False) -> Change | None:
+        """Round the change of a parameter, in place in ``after``. What is not finite stays as it is.
+
+        ``keep``: return the change, if it is finite."""
+        old, change = _rows(before), _rows(after).sub_(_rows(before))
+        squares = torch.linalg.vector_norm(change, dim=1, dtype=torch.float64).square_().numpy() / change.shape[1]
+        finite, kept = np.isfinite(squares).all(), torch.zeros(change.shape if keep else (0, 0), dtype=torch.int32)
+        width = _widths(squares, self._recipe.gradient_bits) if finite else None
+        if width is not None:
+            draw = philox.rounding(self._recipe.seed, self._vnode, name, step)
+            for rows, numbers in _rounded(change, width, draw):
+                if keep:
+                    kept[rows].copy_(numbers)
+                torch.mul(numbers, width[rows].unsqueeze(1), out=change[rows])
+        change.add_(old)
+        if not keep or not finite:
+            return None
+        return Change(numbers=smallest(kept), width=torch.ones(len(change)) if width is None else width)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """The rounded change of a parameter: whole numbers [rows, columns], and their width in each row."""
+
+    numbers: Tensor
+    width: Tensor
+
+    def apply(self, parameter: Tensor) -> None:
+        """Make the same bits as :meth:`Rounding.publish` of the one that has found it. ``parameter`` has the dtype of updates."""
+        old = _rows(parameter)
+        for first in range(0, len(old), size := max(_CHUNK // old.shape[1], 1)):
+            rows = slice(first, first + size)
+            old[rows].add_(self.numbers[rows].to(old.dtype).mul_(self.width[rows].unsqueeze(1)))
+
+
+class WholeGradients(Gradients):
+    """The gradients of one VNode in one step: each microbatch's gradient of each use is rounded once, and added."""
+
+    def __init__(self, *, widths: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
+        """``count``: the number of gradients in each sum. ``draw`` gives the random words of (parameter, use, microbatch)."""
+        super().__init__()
+        self._widths, self._count, self._draw = widths, count, draw
+        self.numbers: dict[str, Tensor] = {}
+        """Sums of whole numbers, int32 [rows, columns]."""
+        self.squares: dict[str, Tensor] = {}
+        """Sums of their squares, int64 [rows]."""
+        self._columns: dict[str, int] = {}
+        self.found: dict[str, tuple[torch.Size, torch.dtype]] = {}
+        """Shape and dtype of the gradients."""
+        self.finite = True
+        most = (2**31 - 1) // count
+        # The largest float32 that is not larger, because int32 must hold the sum.
+        unused = max(most.bit_length() - 24, 0)
+        self._most = most >> unused << unused
+        self._square_most = math.ldexp(1.0, 62 - count.bit_length())
+
+    def keep(
+        self, microbatch: int, use: VNodeId, name: str, dtype: torch.dtype, total: Tensor | None, terms: Sequence[Term]
+    ) -> None:
+        if terms:
+            self._wait(use, Product(microbatch=microbatch, name=name, dtype=dtype, term=_whole(total, terms)))
+        elif total is not None:
+            self._add(microbatch, use, name, total)
+
+    def _multiply(self, use: VNodeId, product: Product) -> None:
+        self._add(product.microbatch, use, product.name, product.term(None, product.dtype))
+
+    def _add(self, microbatch: int, use: VNodeId, name: str, gradient: Tensor) -> None:
+        values = _rows(gradient)
+        if name not in self.numbers:
+            self.found[name] = gradient.shape, gradient.dtype
+            self.numbers[name] = torch.zeros(values.shape, dtype=torch.int32)
+            self.squares[name] = torch.zeros(len(values), dtype=torch.int64)
+        sums, squares = self.numbers[name], self.squares[name]
+        # If an exception ends this halfway, the sum is of no use.
+        finite, self.finite = self.finite, False
+        for rows, numbers in _rounded(values, self._widths[name], self._draw(name, use, microbatch)):
+            # Integers cannot tell NaN and infinity. A sum is finite only if every term is.
+            finite &= math.isfinite(values[rows].sum().item())
+            numbers.clamp_(-self._most, self._most)
+            sums[rows].add_(numbers.to(torch.int32))
+            squares[rows].add_(numbers.square_().sum(1).clamp_(max=self._square_most).to(torch.int64))
+        self.finite = finite
+
+    def include(self, other: WholeGradients) -> None:
+        """Add the sums of other microbatches."""
+        for name, numbers in other.numbers.items():
+            self.found[name] = other.found[name]
+            if name in self.numbers:
+                self.numbers[name].add_(numbers)
+                self.squares[name].add_(other.squares[name])
+            else:
+                self.numbers[name] = numbers.to(torch.int32, copy=True)
+                self.squares[name] = other.squares[name].clone()
+        self.finite &= other.finite
+
+    def shrink(self) -> None:
+        """Take less memory. Nothing can be added afterwards."""
+        self.numbers = {name: smallest(numbers) for name, numbers in self.numbers.items()}
+
+    def total(self, uses: Iterable[VNodeId]) -> dict[str, Tensor]:
+        """For each parameter, the sum over all microbatches and uses. NaN if a gradient was not finite. Consumes the sums."""
+        self.multiply()
+        total: dict[str, Tensor] = {}
+        while self.numbers:
+            name, numbers = self.numbers.popitem()
+            shape, dtype = self.found[name]
+            self._columns[name] = numbers.shape[1]
+            total[name] = numbers.to(dtype).mul_(self._widths[name].unsqueeze(1)).view(shape)
+            if not self.finite:
+                total[name].fill_(math.nan)
+        return total
+
+    def mean_squares(self) -> dict[str, _Array]:
+        """For each parameter, the mean square of each row's gradients, of :meth:`total`. Nothing if they were not finite."""
+        return {
+            name: squares.numpy()
+            * np.square(self._widths[name].numpy(), dtype=np.float64)
+            / (self._count * self._columns[name])
+            for name, squares in self.squares.items()
+            if self.finite
+        }
+
+
+def _whole(found: Tensor | None, terms: Sequence[Term]) -> Term:
+    """The gradient of a use: what autograd has found, and products."""
+
+    def term(_: Tensor | None, dtype: torch.dtype) -> Tensor:
+        total = None if found is None else found.clone()
+        for each in terms:
+            total = each(total, dtype)
+        assert total is not None
+        return total
+
+    return term
+
+
+def smallest(numbers: Tensor) -> Tensor:
+    """The same whole numbers in the smallest dtype that holds them all."""
+    low, high = (int(end) for end in numbers.aminmax()) if numbers.numel() else (0, 0)
+    for dtype in (torch.int8, torch.int16):
+        if torch.iinfo(dtype).min <= low and high <= torch.iinfo(dtype).max:
+            return numbers.to(dtype)
+    return numbers
+
+
+def _rows(tensor: Tensor) -> Tensor:
+    return tensor.view(row_count(tensor.shape), -1)
+
+
+def _widths(squares: _Array, bits: int) -> Tensor | None:
+    """Widths for rows with these mean squares, float32. ``None`` if all are zero."""
+    # Exactly rounded, so that it does not depend on an order either.
+    whole = math.fsum(squares.tolist()) / len(squares)
+    if whole == 0.0:
+        return None
+    # The exponent of a square, halved, is that of the power of two nearest to its root.
+    scale = _RANGE / (2 ** (bits - 1) - 1)
+    _, exponents = np.frexp(np.maximum(squares, whole * _ROW_LEAST) * scale**2)
+    return torch.from_numpy(np.ldexp(np.float32(1.0), (exponents >> 1).clip(*_EXPONENTS)))
+
+
+def _rounded(values: Tensor, widths: Tensor, draw: _Draw) -> Iterator[tuple[slice, Tensor]]:
+    """Rows of ``values`` [rows, columns] as multiples of their widths, some at a time. The tensor is overwritten by the next ones.
+
+    Rows that are all zero may be left out: embeddings have a gradient for the words of a microbatch only."""
+    count, columns = values.shape
+    size = min(max(_CHUNK // columns, 1), count)
+    inverse = widths.to(values.dtype).reciprocal().unsqueeze(1)
+    numbers, noise = (torch.empty((size, columns), dtype=values.dtype) for _ in range(2))
+    for first in range(0, count, size):
+        rows = slice(first, min(first + size, count))
+        here = rows.stop - first
+        if not any(end.item() for end in values[rows].aminmax()):  # It takes a seventh of the time of Tensor.any.
+            continue
+        part = torch.mul(values[rows], inverse[rows], out=numbers[:here])
+        drawn = noise[:here].copy_(torch.from_numpy(draw(first, part.numel())).view(here, columns))
+        # From 2**-17 to 1 - 2**-17: a whole number stays as it is.
+        part.add_(drawn.add_(2.0**15 + 0.5), alpha=2.0**-16).floor_()
+        yield rows, part

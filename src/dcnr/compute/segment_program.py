@@ -1,0 +1,357 @@
+"""Runs a segment as one program: one autograd graph forward, and one call of ``torch.autograd.grad`` backward.
+
+The bits do not depend on how kernel groups are joined into segments: every edge between two groups passes through
+:func:`~dcnr.compute.fanout.fan_out`, also inside a segment, and each use of a tied weight is a separate leaf.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+import torch
+
+# The first call of torch.autograd.backward would load this and 500 modules of sympy, seconds after the machine was offered.
+import torch.fx.experimental.symbolic_shapes
+from torch import Tensor
+
+from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
+from dcnr.compute.fanout import fan_out
+from dcnr.compute.library import LIBRARY, TorchLibrary
+from dcnr.compute.weight_gradients import ApartFunctional, Gradients, Term, memory_of
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.model.network import Network, Segment, VNodeInfo
+from dcnr.model.node_type import Call, Kernel, compute_dtype
+from dcnr.model.types import CATALOGUE
+
+Parameters = Mapping[VNodeId, Callable[[str, torch.dtype], Tensor]]
+"""For each VNode that holds parameters, a function that returns a parameter in the dtype of a kernel."""
+
+TENSOR_ERRORS = (RuntimeError, IndexError, ValueError, TypeError)
+"""Exceptions of torch for tensors that do not fit a kernel."""
+KERNEL_ERRORS = (*TENSOR_ERRORS, LookupError, AttributeError, ArithmeticError, AssertionError)
+"""Additional exceptions of faulty kernels, which installed packages may have."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Leaf:
+    """The use of a parameter by one VNode, which has its own gradient sum."""
+
+    holder: VNodeId
+    use: VNodeId
+    name: str
+    trained: bool
+    dtype: torch.dtype
+    """What the kernel takes it in."""
+    wide: torch.dtype
+    """Of the running sum."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Call:
+    """One VNode of the program, its edges resolved."""
+
+    info: VNodeInfo
+    kernel: Kernel
+    dtype: torch.dtype
+    """Dtype of the computation, to which floating inputs are cast."""
+    sources: tuple[tuple[bool, int], ...]
+    """Per input slot: (True, edge) or (False, position among the tensors that the segment takes)."""
+    leaves: tuple[_Leaf, ...]
+    consumers: tuple[tuple[tuple[int, ...], tuple[bool, ...]], ...]
+    """Per output slot: the edges that read it in the file's order, and which of them cross kernel groups."""
+    cost: int | None
+    """Position among the segment's costs."""
+    measured: tuple[tuple[int, str], ...]
+    """Output slots whose activations a metric of the network names, each with the metric's name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Saved:
+    """Data for backward: the ends of the autograd graph."""
+
+    roots: tuple[Tensor, ...]
+    """One per edge of ``segment.grads_in``, then one loss per cost."""
+    seeds: tuple[Tensor, ...]
+    """Gradients of the losses: their weights."""
+    edges: tuple[Tensor, ...]
+    """Leaves of ``segment.grads_out``."""
+    leaves: tuple[tuple[_Leaf, Tensor, list[Term]], ...]
+    """With what backward keeps of each for later: nothing where weight gradients are computed within it."""
+    apart: bool
+    """Whether weight gradients are computed separately from backward."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Forwarded:
+    """``outputs`` per ``segment.out_edges``; ``losses`` per ``segment.costs``, unweighted; ``correct`` as in
+    :class:`dcnr.pnode.tasks.ForwardDone`.
+
+    ``squares``: per ``activation_rms`` of the segment its name and the sum of squares, in training alone.
+    """
+
+    outputs: tuple[Tensor, ...]
+    results: tuple[Tensor, ...]
+    losses: tuple[float, ...]
+    correct: tuple[tuple[int, ...], ...]
+    saved: Saved | None
+    squares: tuple[tuple[str, float], ...]
+
+
+class SegmentProgram:
+    """The compiled form of a segment. It has no weights and no state, so calls are independent."""
+
+    def __init__(self, network: Network, segment: Segment) -> None:
+        self._segment = segment
+        self._definition = network.definition
+        inside = frozenset(segment.vnodes)
+        leaving = frozenset(segment.out_edges)
+        entering = {edge: position for position, edge in enumerate(segment.in_edges)}
+        first_input = len(segment.in_edges)
+        columns = {
+            (network.definition.inputs[index].node_id, network.definition.inputs[index].slot_id): first_input + position
+            for position, index in enumerate(segment.inputs)
+        }
+        self._first_target = first_input + len(segment.inputs)
+        costs = {network.definition.costs[index].node_id: position for position, index in enumerate(segment.costs)}
+        self._weights = tuple(network.definition.costs[index].weight for index in segment.costs)
+        self._needs_grad = frozenset(segment.grads_out)
+        self._dtypes = tuple(
+            network.vnodes[edge.source].outputs[edge.source_slot].dtype
+            for edge in (network.definition.edges[index] for index in segment.in_edges)
+        )
+        trained = frozenset(segment.gradient_vnodes)
+        calls = []
+        for vnode in segment.vnodes:
+            info = network.vnodes[vnode]
+            kind, dtype = CATALOGUE[info.node.type], DTYPES[compute_dtype(info.settings)]
+            sources = []
+            for slot, edge in enumerate(info.in_edges):
+                if edge is None:
+                    sources.append((False, columns[vnode, slot]))
+                elif edge in entering:
+                    sources.append((False, entering[edge]))
+                else:
+                    sources.append((True, edge))
+            read = [(info, spec) for spec in info.parameters]
+            if info.tied_to is not None:
+                holder = network.vnodes[info.tied_to]
+                read += [(holder, spec) for spec in holder.parameters if spec.name == kind.tensor]
+            leaves = [
+                _Leaf(
+                    holder=holder.node.id,
+                    use=vnode,
+                    name=spec.name,
+                    trained=vnode in trained and holder.trainable,
+                    dtype=dtype if kind.casts_weights else DTYPES[spec.dtype],
+                    wide=DTYPES[spec.wide_dtype],
+                )
+                for holder, spec in read
+            ]
+            consumers = []
+            for edges in info.out_edges:
+                live = tuple(e for e in edges if e in leaving or network.definition.edges[e].target in inside)
+                targets = (network.vnodes[network.definition.edges[e].target] for e in live)
+                consumers.append((live, tuple(target.group != info.group for target in targets)))
+            calls.append(
+                _Call(
+                    info=info,
+                    kernel=kind.kernel,
+                    dtype=dtype,
+                    sources=tuple(sources),
+                    leaves=tuple(leaves),
+                    consumers=tuple(consumers),
+                    cost=costs.get(vnode),
+                    measured=tuple(
+                        (metric.slot_id, metric.name)
+                        for metric in network.metrics.get(vnode, ())
+                        if metric.type == "activation_rms"
+                    ),
+                )
+            )
+        self._calls = tuple(calls)
+
+    def forward(
+        self,
+        *,
+        parameters: Parameters,
+        inputs: Sequence[Tensor],
+        valid_targets: Sequence[int],
+        seed: int,
+        step: int,
+        first_row: int,
+        training: bool,
+        apart: bool = False,
+        results: Sequence[tuple[VNodeId, int, bool]] = (),
+        top_k: int = 0,
+    ) -> Forwarded:
+        """Run the segment for one microbatch.
+
+        ``inputs``: tensors [rows, ...] of ``in_edges``, ``inputs`` and the costs' targets, canonical. They are not changed.
+        ``valid_targets`` per cost, of the whole step. ``apart``: backward leaves weight gradients to be multiplied later
+        (:mod:`~dcnr.compute.weight_gradients`). ``results``: outputs wanted besides, (node, slot, only the last
+        position of axis 1, the axis kept). ``top_k``: also count correct predictions; 0 = do not.
+        Raises :class:`ComputeError` naming the VNode.
+        """
+        segment = self._segment
+        grad = training and segment.backward
+        for position, dtype in enumerate(self._dtypes):
+            if NAMES.get(inputs[position].dtype) != dtype:
+                edge = self._definition.edges[segment.in_edges[position]]
+                raise ComputeError(
+                    f"VNode {edge.target}: input slot {edge.target_slot} takes {dtype}, got {inputs[position].dtype}",
+                    edge.target,
+                )
+        taken = list(inputs)
+        edge_leaves: dict[int, Tensor] = {}
+        if grad:
+            for position, edge_index in enumerate(segment.in_edges):
+                if edge_index in self._needs_grad:
+                    taken[position] = edge_leaves[edge_index] = taken[position].detach().requires_grad_()
+        values: dict[int, Tensor] = {}
+        losses: list[Tensor] = [torch.empty(0)] * len(segment.costs)
+        correct: list[tuple[int, ...]] = [()] * len(segment.costs)
+        leaves: list[tuple[_Leaf, Tensor, list[Term]]] = []
+        library, later = LIBRARY, None
+        if grad and apart:
+            later = ApartFunctional()
+            library = TorchLibrary(later)
+        squares: list[tuple[str, float]] = []
+        weight_memory: set[int] = set()
+        wanted: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
+        with torch.set_grad_enabled(grad):
+            for call in self._calls:
+                vnode = call.info.node.id
+                weights: dict[str, Tensor] = {}
+                for leaf in call.leaves:
+                    tensor = parameters[leaf.holder](leaf.name, leaf.dtype).detach()
+                    weight_memory.add(memory_of(tensor))
+                    if later is not None:
+                        later.read(tensor)
+                    if grad and leaf.trained:
+                        terms = [] if later is None else later.watch(tensor)
+                        leaves.append((leaf, tensor.requires_grad_(), terms))
+                        # Autograd then casts each microbatch's gradient and sums in this dtype.
+                        tensor.grad_dtype = leaf.wide
+                    weights[leaf.name] = tensor
+                target, valid, gradient = None, 0, 0.0
+                if call.cost is not None:
+                    target, valid = taken[self._first_target + call.cost], valid_targets[call.cost]
+                    # If backward waited for others, each open microbatch would keep gradients as large as the weights.
+                    if grad and not segment.grads_in:
+                        gradient = self._weights[call.cost]
+                context = Call(
+                    vnode=vnode,
+                    settings=call.info.settings,
+                    seed=seed,
+                    step=step,
+                    first_row=first_row,
+                    training=training,
+                    target=target,
+                    valid=valid,
+                    gradient=gradient,
+                    ranked=top_k > 0 and call.cost is not None,
+                )
+                try:
+                    outputs = call.kernel(
+                        library,
+                        tuple(
+                            _cast(values.pop(index) if internal else taken[index], call.dtype)
+                            for internal, index in call.sources
+                        ),
+                        weights,
+                        context,
+                    )
+                except KERNEL_ERRORS as error:
+                    # The message alone may say little, such as only a missing key.
+                    said = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
+                    if call.cost is not None and "out of bounds" in said:
+                        said = f"{said.rstrip('.')}. Classes are whole numbers from 0, and the model must have an output for each"
+                    raise ComputeError(f"VNode {vnode}: {said}", vnode) from error
+                if call.cost is not None:
+                    losses[call.cost] = outputs[0]
+                    # Costs without classes, and those of packages that do not know ``ranked``, return no ranks.
+                    if context.ranked and len(outputs) > 1:
+                        outputs, ranks = outputs[:1], outputs[1]
+                        correct[call.cost] = tuple(int((ranks < k).sum()) for k in sorted({1, top_k}))
+                if training:
+                    squares += [(name, sum_of_squares([outputs[slot]])) for slot, name in call.measured]
+                for slot, ((edges, crossing), output) in enumerate(zip(call.consumers, outputs, strict=True)):
+                    if (vnode, slot) in wanted:
+                        wanted[vnode, slot] = output.detach()
+                    if edges:
+                        values.update(zip(edges, fan_out(output, crossing), strict=True))
+
+        def leaving(tensor: Tensor) -> Tensor:
+            # A node may return a weight, which its next update changes in place while others still read the output.
+            return tensor.clone() if memory_of(tensor) in weight_memory else tensor
+
+        saved = None
+        if grad:
+            saved = Saved(
+                roots=(*(values[edge] for edge in segment.grads_in), *losses),
+                seeds=tuple(torch.full_like(loss, w) for loss, w in zip(losses, self._weights, strict=True)),
+                edges=tuple(edge_leaves[edge] for edge in segment.grads_out),
+                leaves=tuple(leaves),
+                apart=apart,
+            )
+        return Forwarded(
+            outputs=tuple(leaving(values[edge].detach()) for edge in segment.out_edges),
+            results=tuple(
+                leaving(canonical(wanted[vnode, slot][:, -1:] if last else wanted[vnode, slot]))
+                for vnode, slot, last in results
+            ),
+            losses=tuple(loss.item() for loss in losses),
+            correct=tuple(correct),
+            saved=saved,
+            squares=tuple(squares),
+        )
+
+    def backward(
+        self, saved: Saved, grads: Sequence[Tensor], *, weights: Mapping[VNodeId, Gradients], microbatch: int
+    ) -> tuple[Tensor, ...]:
+        """The vector-Jacobian product: gradients per ``segment.grads_out``; those of weights go into ``weights``, by holder.
+
+        ``grads`` per ``segment.grads_in``, canonical. Microbatch 0 starts the sums of the uses here. Consumes the graph of
+        ``saved``. Raises :class:`ComputeError`; ``weights`` are then of no more use.
+        """
+        roots, seeds = [], []
+        for root, seed in zip(saved.roots, (*grads, *saved.seeds), strict=True):
+            if root.requires_grad:
+                roots.append(root)
+                seeds.append(seed)
+        # Autograd adds gradients in place to an existing sum. This sums over microbatches in their order without a second
+        # copy of all gradients. A leaf is one use of one parameter, so nothing else changes its sum.
+        for leaf, tensor, _ in saved.leaves:
+            # A weight whose products all come later has no sum here.
+            tensor.grad = None if microbatch == 0 else weights[leaf.holder].sums.get(leaf.use, {}).get(leaf.name)
+        wanted = [*saved.edges, *(tensor for _, tensor, _ in saved.leaves)]
+        try:
+            torch.autograd.backward(roots, seeds, inputs=wanted)
+        except KERNEL_ERRORS as error:
+            raise ComputeError(f"backward of VNodes {', '.join(self._segment.vnodes)}: {error}") from error
+        found = tuple(_gradient(tensor) for tensor in saved.edges)
+        taken = {memory_of(gradient) for gradient in (*found, *grads)}
+        for leaf, tensor, terms in saved.leaves:
+            total = None
+            if tensor.grad is not None or not terms:
+                total = _gradient(tensor)
+                # The next microbatch adds to the sum in place, and autograd may have made it a view of a gradient that is still
+                # to be sent, that is kept as a factor, or that is another parameter's sum.
+                if microbatch == 0:
+                    if saved.apart or memory_of(total) in taken:
+                        total = total.clone()
+                    taken.add(memory_of(total))
+            weights[leaf.holder].keep(microbatch, leaf.use, leaf.name, leaf.wide, total, terms)
+        return found
+
+
+def _gradient(leaf: Tensor) -> Tensor:
+    """The gradient of a leaf after backward; zero if there was no path to it."""
+    return torch.zeros_like(leaf, dtype=leaf.grad_dtype) if leaf.grad is None else canonical(leaf.grad)
+
+
+def _cast(tensor: Tensor, dtype: torch.dtype) -> Tensor:
+    """Convert a floating tensor to ``dtype``. Other tensors are returned as they are."""
+    return tensor.to(dtype) if tensor.is_floating_point() else tensor

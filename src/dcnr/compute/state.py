@@ -1,0 +1,401 @@
+"""A VNode's state in memory: weights, gradient sums, optimizer."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from dcnr.compute import optimizers
+from dcnr.compute.backend import DTYPES, sum_of_squares, view
+from dcnr.compute.philox import initial
+from dcnr.compute.published_weights import Published
+from dcnr.compute.quantization import Change, Rounding, WholeGradients, row_count
+from dcnr.compute.state_object import StateObject, TensorLayout, opening, read, read_weights
+from dcnr.compute.weight_gradients import Gradients
+from dcnr.errors import ComputeError
+from dcnr.ids import Sha256, VNodeId
+from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.node_type import ParameterSpec
+from dcnr.model.types import orthogonalised
+from dcnr.session.recipe import Optimizer, Recipe
+
+MUON_MOMENTUM = 0.95
+"""Momentum of a node that chooses muon in a session with another optimizer, whose momentum has another meaning."""
+EARLIER = "earlier."
+"""With a delay, a state also has its weights and widths from before the newest update. Their keys begin with this."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Rule:
+    """How one parameter is updated."""
+
+    algorithm: str
+    weight_decay: float
+    lr_scale: float
+
+    def slots(self, spec: ParameterSpec, recipe: Recipe) -> dict[str, tuple[str, tuple[int, ...]]]:
+        """Tensors that the optimizer keeps, dtype and shape by name."""
+        match self.algorithm:
+            case "adam" | "adamw":
+                # Fused kernels always count steps in float32.
+                return {
+                    "exp_avg": (spec.wide_dtype, spec.shape),
+                    "exp_avg_sq": (spec.wide_dtype, spec.shape),
+                    "step": ("float32", ()),
+                }
+            case "sgd" if _sgd_momentum(recipe.optimizer) == 0.0:
+                return {}
+            case _:
+                return {"momentum_buffer": (spec.wide_dtype, spec.shape)}
+
+
+def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _Rule:
+    """A node's own optimizer and weight decay replace the session's. Only parameters with two or more dimensions decay."""
+    settings = info.settings
+    algorithm, decay, lr_scale = settings["optimizer"], settings["weight_decay"], settings["lr_scale"]
+    algorithm = recipe.optimizer.kind if algorithm is None else algorithm
+    decay = recipe.optimizer.weight_decay if decay is None else decay
+    assert isinstance(algorithm, str)
+    assert isinstance(decay, float)
+    assert isinstance(lr_scale, float)
+    if algorithm == "muon" and not orthogonalised(info.node.type, spec):
+        algorithm = "adamw"
+    return _Rule(algorithm=algorithm, weight_decay=decay if len(spec.shape) >= 2 else 0.0, lr_scale=lr_scale)
+
+
+def _sgd_momentum(chosen: Optimizer) -> float:
+    """The momentum of a node. The session's momentum only applies to the session's own optimizer."""
+    return chosen.momentum if chosen.kind == "sgd" else chosen.sgd_momentum
+
+
+def _optimizer(algorithm: str, groups: list[dict[str, Any]], recipe: Recipe) -> torch.optim.Optimizer:
+    chosen = recipe.optimizer
+    which: dict[str, Any] = {
+        "fused": chosen.implementation == "fused",
+        "foreach": chosen.implementation == "foreach",
+    }
+    match algorithm:
+        case "adam":
+            return torch.optim.Adam(groups, betas=chosen.betas, eps=chosen.eps, **which)
+        case "adamw":
+            return torch.optim.AdamW(groups, betas=chosen.betas, eps=chosen.eps, **which)
+        case "sgd":
+            return torch.optim.SGD(groups, momentum=_sgd_momentum(chosen), **which)
+        case "muon":
+            momentum = chosen.momentum if chosen.kind == "muon" else MUON_MOMENTUM
+            kind = optimizers.WideMuon if chosen.muon_dtype == "float32" else torch.optim.Muon
+            return kind(groups, momentum=momentum, adjust_lr_fn="match_rms_adamw")
+        case _:
+            raise AssertionError(algorithm)
+
+
+def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
+    """Every tensor of the VNode's state object, in its order."""
+    info = network.vnodes[vnode]
+    found: dict[str, tuple[str, tuple[int, ...]]] = {}
+    for spec in info.parameters:
+        found[f"param.{spec.name}"] = (spec.dtype, spec.shape)
+        if info.trainable:
+            for slot, kind in _rule(info, spec, recipe).slots(spec, recipe).items():
+                found[f"optim.{spec.name}.{slot}"] = kind
+            if recipe.gradient_bits:
+                found[f"optim.{spec.name}.width"] = ("float32", (row_count(spec.shape),))
+            if recipe.delay:
+                found |= {EARLIER + key: found[key] for key in (f"param.{spec.name}", f"optim.{spec.name}.width")}
+    return dict(sorted(found.items()))
+
+
+def is_shared(key: str) -> bool:
+    """Whether gradients depend on this tensor of a state object: the weights, and the widths of rounded gradients."""
+    return key.startswith(("param.", EARLIER)) or key.endswith(".width")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Applied:
+    """The result of an update. ``metrics``: (name, value) of the network's metrics of these weights.
+
+    NaN where a metric has no value: the ratio of an update to weights that were all zero.
+    """
+
+    finite: bool
+    """Whether all new weights are finite."""
+    metrics: tuple[tuple[str, float], ...]
+
+
+class VNodeState:
+    """Weights of one VNode and, in training, its optimizer. Not thread-safe: one worker owns it."""
+
+    def __init__(self, network: Network, recipe: Recipe, vnode: VNodeId, tensors: Mapping[str, Tensor]) -> None:
+        """Takes over ``tensors``, by keys of :func:`layout`. Without the ``optim`` keys the state is read-only."""
+        info = network.vnodes[vnode]
+        self.vnode = vnode
+        self.parameters = {spec.name: tensors[f"param.{spec.name}"] for spec in info.parameters}
+        self._tensors = dict(tensors)
+        # The tensor that the optimizer updates: the parameter itself, or its float32 copy during an update.
+        self._updated = {
+            spec.name: self.parameters[spec.name]
+            if spec.wide_dtype == spec.dtype
+            # This is empty between updates, but has the same number of axes, which Muon checks.
+            else torch.empty((0,) * len(spec.shape), dtype=DTYPES[spec.wide_dtype])
+            for spec in info.parameters
+        }
+        self._uses = network.uses(vnode)
+        self._gradients: dict[int, Gradients] = {}
+        self._totals: dict[int, dict[str, Tensor]] = {}
+        self._rounding: Rounding | None = None
+        """If gradients and updates are rounded."""
+        self._rounded: dict[int, WholeGradients] = {}
+        """Those of the totals."""
+        self._optimizers: list[torch.optim.Optimizer] = []
+        self._objects: list[weakref.ref[StateObject]] = []
+        """Those of the current state."""
+        self._metrics = tuple(metric for metric in network.metrics.get(vnode, ()) if metric.type != "activation_rms")
+        self.widths = {
+            spec.name: tensors[key] for spec in info.parameters if (key := f"optim.{spec.name}.width") in tensors
+        }
+        """Of the next gradients, if they are rounded."""
+        if self.widths:
+            self._rounding = Rounding(recipe, vnode, self._uses, self.widths)
+        self._delay = recipe.delay
+        self.published: list[Published] = []
+        """The weights that the next step reads. With a delay, also those of the step after it, which are the newest ones."""
+        self._publish()
+        if not info.trainable or len(tensors) < len(layout(network, recipe, vnode)):
+            return
+        groups: dict[str, list[dict[str, Any]]] = {}
+        for spec in info.parameters:
+            rule = _rule(info, spec, recipe)
+            parameter = self._updated[spec.name]
+            groups.setdefault(rule.algorithm, []).append(
+                {"params": [parameter], "lr": 0.0, "weight_decay": rule.weight_decay, "lr_scale": rule.lr_scale}
+            )
+        for algorithm, members in groups.items():
+            optimizer = _optimizer(algorithm, members, recipe)
+            for spec in info.parameters:
+                rule = _rule(info, spec, recipe)
+                if rule.algorithm == algorithm:
+                    # torch itself would start with zeros. Creating them here gives version 0 the same tensors as all others.
+                    optimizer.state[self._updated[spec.name]] = {
+                        slot: tensors[f"optim.{spec.name}.{slot}"] for slot in rule.slots(spec, recipe)
+                    }
+            self._optimizers.append(optimizer)
+
+    @staticmethod
+    def initial(network: Network, recipe: Recipe, vnode: VNodeId, *, training: bool) -> VNodeState:
+        """The initial state, which only depends on the seed, the VNode's id and the parameters' names."""
+        tensors: dict[str, Tensor] = {}
+        specs = {f"param.{spec.name}": spec for spec in network.vnodes[vnode].parameters}
+        for key, (dtype, shape) in layout(network, recipe, vnode).items():
+            if key in specs:
+                tensors[key] = _first(specs[key], network.heads.get(vnode, ()) or (vnode,), recipe.seed)
+            elif training:
+                tensors[key] = torch.zeros(shape, dtype=DTYPES[dtype])
+        return VNodeState(network, recipe, vnode, _first_state(tensors))
+
+    @staticmethod
+    def begin(
+        network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
+    ) -> VNodeState:
+        """An initial state with the weights of another session's state object, whatever its optimizer was.
+
+        Raises :class:`ComputeError` naming the VNode and the tensor unless it holds the network's weights."""
+        whole = layout(network, recipe, vnode)
+        try:
+            tensors = read_weights(source, {key: kind for key, kind in whole.items() if key.startswith("param.")})
+        except (ValueError, RecursionError) as error:
+            raise ComputeError(f"VNode {vnode}: state object refused: {error}", vnode) from error
+        if training:
+            for key, (dtype, shape) in whole.items():
+                if key not in tensors:
+                    tensors[key] = torch.zeros(shape, dtype=DTYPES[dtype])
+        return VNodeState(network, recipe, vnode, _first_state(tensors))
+
+    @staticmethod
+    def load(
+        network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
+    ) -> VNodeState:
+        """From a state object. Raises :class:`ComputeError` naming the VNode and the tensor unless it holds exactly
+        the tensors that the network and the recipe call for."""
+        try:
+            tensors = read(source, layout(network, recipe, vnode), with_optimizer=training)
+        except (ValueError, RecursionError) as error:
+            raise ComputeError(f"VNode {vnode}: state object refused: {error}", vnode) from error
+        return VNodeState(network, recipe, vnode, tensors)
+
+    def without_optimizer(self, network: Network, recipe: Recipe) -> VNodeState:
+        """The same weights, to compute gradients with."""
+        return VNodeState(network, recipe, self.vnode, self.shared())
+
+    def shared(self) -> dict[str, Tensor]:
+        """Those tensors of the state that gradients depend on. Later updates change them."""
+        return {key: tensor for key, tensor in self._tensors.items() if is_shared(key)}
+
+    def form(self, name: str) -> tuple[torch.Size, torch.dtype]:
+        """Shape and dtype of the gradient of a parameter."""
+        return self.parameters[name].shape, self._updated[name].dtype
+
+    def weight(self, name: str, dtype: torch.dtype) -> Tensor:
+        """A newest parameter in the dtype of a kernel."""
+        return self.published[-1].weight(name, dtype)
+
+    def reader(self, *, training: bool) -> Callable[[str, torch.dtype], Tensor]:
+        """The same for the next step of training, or for anything else."""
+        return self.published[0 if training else -1].weight
+
+    def _publish(self) -> None:
+        newest = Published(self.parameters, self.widths, self._rounding)
+        earlier = {key.removeprefix(EARLIER): each for key, each in self._tensors.items() if key.startswith(EARLIER)}
+        self.published = [newest] * (1 + self._delay)
+        if earlier:
+            weights = {name: earlier[f"param.{name}"] for name in self.parameters}
+            widths = {name: earlier[f"optim.{name}.width"] for name in self.parameters}
+            self.published[0] = Published(weights, widths, self._rounding)
+
+    def gradients(self, step: int) -> Gradients:
+        """Of the next step: backward writes them."""
+        if step not in self._gradients:
+            self._gradients[step] = self.published[0].gradients(step)
+        return self._gradients[step]
+
+    def _total(self, step: int) -> dict[str, Tensor]:
+        """Gradients summed over the uses in the order of ``nodes``, once per step."""
+        if step not in self._totals:
+            gradients = self._gradients.pop(step, Gradients())
+            total = gradients.total(self._uses)
+            if isinstance(gradients, WholeGradients):
+                self._rounded[step] = gradients
+            self._totals[step] = {name: total[name] for name in self.parameters if name in total}
+        return self._totals[step]
+
+    def grad_square(self, step: int) -> float:
+        """Sum of squares of the summed gradient, in float64, parameters in their declared order."""
+        return sum_of_squares(self._total(step).values())
+
+    @contextmanager
+    def _changing(self) -> Iterator[None]:
+        """Change the tensors in place. With a delay they get new memory first, because microbatches may be reading the old one."""
+        for known in self._objects:
+            if (used := known()) is not None:
+                used.detach()
+        self._objects.clear()
+        self.published = []
+        for key in [key for key in self._tensors if key.startswith(EARLIER)]:
+            newest = self._tensors[key.removeprefix(EARLIER)]
+            self._tensors[key] = newest.data
+            newest.data = newest.clone()
+        try:
+            yield
+        finally:
+            self._publish()
+
+    def apply(self, changes: Mapping[str, tuple[Change, Tensor]]) -> None:
+        """An update that another process has made: for each parameter its change, and the width of the next gradients."""
+        with self._changing():
+            for name, (change, width) in changes.items():
+                parameter = self.parameters[name]
+                wide = parameter.to(self._updated[name].dtype)
+                change.apply(wide)
+                if wide is not parameter:
+                    parameter.copy_(wide)
+                self.widths[name].copy_(width)
+
+    def update(
+        self, *, step: int, learning_rate: float, grad_scale: float, changes: dict[str, Change] | None = None
+    ) -> Applied:
+        """Apply the optimizer to the summed gradient times ``grad_scale``. ``changes`` gets the rounded changes of the parameters, if
+        they are finite."""
+        with self._changing():
+            return self._update(step, learning_rate, grad_scale, changes)
+
+    def _update(self, step: int, learning_rate: float, grad_scale: float, changes: dict[str, Change] | None) -> Applied:
+        gradients = self._total(step)
+        wanted = {metric.type for metric in self._metrics}
+        measured: dict[str, float] = {}
+        # Compute this before clipping, because the metric is the norm of the unclipped gradient.
+        if "grad_norm" in wanted:
+            measured["grad_norm"] = math.sqrt(sum_of_squares(gradients.values()))
+        before = {}
+        if "update_ratio" in wanted or self._rounding is not None:
+            before = {name: parameter.clone() for name, parameter in self.parameters.items()}
+        del self._totals[step]
+        for name, gradient in gradients.items():
+            if grad_scale != 1.0:
+                gradient.mul_(grad_scale)
+            updated = self._updated[name]
+            if updated is not self.parameters[name]:
+                updated.data = self.parameters[name].to(updated.dtype)
+            updated.grad = gradient
+        for optimizer in self._optimizers:
+            for group in optimizer.param_groups:
+                group["lr"] = learning_rate * group["lr_scale"]
+            optimizers.step(optimizer)
+        for name in gradients:
+            updated = self._updated[name]
+            updated.grad = None
+            if self._rounding is not None:
+                change = self._rounding.publish(
+                    step, name, before[name].to(updated.dtype), updated, keep=changes is not None
+                )
+                if changes is not None and change is not None:
+                    changes[name] = change
+            if updated is not self.parameters[name]:
+                # Round once, to nearest, because the update was computed in float32.
+                self.parameters[name].copy_(updated)
+                updated.data = updated.new_empty((0,) * updated.dim())
+        if self._rounding is not None and step in self._rounded:
+            self._rounding.learn(self._rounded.pop(step))
+        if "learning_rate" in wanted:
+            measured["learning_rate"] = self._optimizers[0].param_groups[0]["lr"]
+        if "weight_norm" in wanted:
+            measured["weight_norm"] = math.sqrt(sum_of_squares(self.parameters.values()))
+        if "update_ratio" in wanted:
+            norm = math.sqrt(sum_of_squares(before.values()))
+            for name, tensor in before.items():
+                tensor.sub_(self.parameters[name])
+            measured["update_ratio"] = math.sqrt(sum_of_squares(before.values())) / norm if norm else math.nan
+        return Applied(
+            # A sum is finite only if every term is; it needs one pass and no memory.
+            finite=all(math.isfinite(parameter.sum().item()) for parameter in self.parameters.values()),
+            metrics=tuple((metric.name, measured[metric.type]) for metric in self._metrics),
+        )
+
+    def state_object(self) -> StateObject:
+        """The state object of the current state. Later updates do not change it."""
+        made = StateObject(self._tensors)
+        self._objects = [*(known for known in self._objects if known() is not None), weakref.ref(made)]
+        return made
+
+    def to_bytes(self) -> bytes:
+        """The state object of the current state."""
+        return self.state_object()[:]
+
+    def sha256(self) -> Sha256:
+        """Hash of the state object of the current state, without a copy."""
+        start, ordered = opening(self._tensors)
+        digest = hashlib.sha256(start)
+        for _, tensor in ordered:
+            digest.update(view(tensor))
+        return Sha256(digest.hexdigest())
+
+
+def _first_state(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Before the first update, the earlier weights are the same as the newest ones."""
+    return {
+        key: each.copy_(tensors[key.removeprefix(EARLIER)]) if key.startswith(EARLIER) else each
+        for key, each in tensors.items()
+    }
+
+
+def _first(spec: ParameterSpec, heads: Sequence[VNodeId], seed: int) -> Tensor:
+    """The initial value of a parameter. An attention that was merged from separate heads has their values, one after another."""
+    part = replace(spec, shape=(spec.shape[0] // len(heads), *spec.shape[1:]))
+    parts = [initial(part, seed=seed, vnode=head, dtype=DTYPES[spec.dtype]) for head in heads]
+    return parts[0] if len(parts) == 1 else torch.cat(parts)

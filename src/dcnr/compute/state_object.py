@@ -1,0 +1,151 @@
+"""State objects (:mod:`dcnr.session.state_format`) of torch's tensors.
+
+This module writes the file, because the library orders metadata at random, and reads it, because the library's buffers have another
+alignment than torch's.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import mmap
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.compute.backend import DTYPES, view
+from dcnr.session import state_format
+from dcnr.session.state_format import ITEM_BYTES, NAMES
+
+TensorLayout = Mapping[str, tuple[str, tuple[int, ...]]]
+"""dtype and shape by key, in the order of a state object."""
+
+_SMALL = {torch.float16: "F16", torch.int8: "I8", torch.int16: "I16", torch.int32: "I32"}
+_SAFETENSORS = _SMALL | {DTYPES[name]: stored for name, stored in NAMES.items() if name in DTYPES}
+_STORED = {stored: dtype for dtype, stored in _SAFETENSORS.items()}
+
+
+def opening(
+    tensors: Mapping[str, Tensor], metadata: Mapping[str, str] | None = None
+) -> tuple[bytes, list[tuple[str, Tensor]]]:
+    """The bytes of a state object before its tensors, and the tensors in their order."""
+    ordered = sorted(tensors.items())
+    described = [(key, _SAFETENSORS[tensor.dtype], tuple(tensor.shape)) for key, tensor in ordered]
+    return state_format.opening(described, metadata), ordered
+
+
+class StateObject:
+    """The state object of tensors as they are at its creation. Implements :class:`dcnr.runtime.ports.Content`.
+
+    It takes no memory as long as the tensors stay the same: its bytes are theirs. Before they change, :meth:`detach` copies them.
+    One thread may read it while another one detaches it.
+    """
+
+    def __init__(self, tensors: Mapping[str, Tensor], metadata: Mapping[str, str] | None = None) -> None:
+        """``metadata`` is for other objects than states."""
+        start, ordered = opening(tensors, metadata)
+        self._lock = threading.Lock()
+        self._parts = [memoryview(start), *(view(tensor) for _, tensor in ordered)]
+        self._size = sum(map(len, self._parts))
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __getitem__(self, part: slice, /) -> bytes:
+        first, last, _ = part.indices(self._size)
+        found: list[memoryview] = []
+        with self._lock:
+            at = 0
+            for each in self._parts:
+                if at + len(each) > first and at < last:
+                    found.append(each[max(first - at, 0) : last - at])
+                at += len(each)
+            return b"".join(found)
+
+    def detach(self) -> None:
+        """The tensors are about to change."""
+        with self._lock:
+            # Memory of its own, because the allocator would keep this much for the process when the object is gone.
+            memory = mmap.mmap(-1, self._size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+            if hasattr(mmap, "MADV_HUGEPAGE"):
+                with suppress(OSError):  # Some kernels are built without large pages, which only save time.
+                    memory.madvise(mmap.MADV_HUGEPAGE)
+            whole, at = np.frombuffer(memory, dtype=np.uint8), 0
+            for part in self._parts:
+                # numpy copies without the interpreter's lock.
+                whole[at : at + len(part)] = np.frombuffer(part, dtype=np.uint8)
+                at += len(part)
+            self._parts = [memoryview(memory)]
+
+
+def _opened(source: bytes | memoryview) -> tuple[memoryview, dict[str, Any], int]:
+    """The bytes, the header, and the start of the tensors. Raises ``ValueError``."""
+    data = memoryview(source).cast("B")
+    if len(data) < 8:
+        raise ValueError(f"{len(data)} bytes are not a state object")
+    start = 8 + int.from_bytes(data[:8], "little")
+    if start > len(data):
+        raise ValueError("truncated header")
+    header = json.loads(bytes(data[8:start]))
+    if not isinstance(header, dict):
+        raise ValueError("malformed header")
+    return data, header, start
+
+
+def read_weights(source: bytes | memoryview, expected: TensorLayout) -> dict[str, Tensor]:
+    """Like :func:`read`, but ignores the tensors of the optimizer, and converts weights of smaller dtypes, which loses nothing."""
+    data, header, start = _opened(source)
+    for key in sorted({key for key in header if key.startswith("param.")} ^ expected.keys()):
+        raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
+    tensors: dict[str, Tensor] = {}
+    for key, (dtype, shape) in expected.items():
+        match header[key]:
+            case {"dtype": str(found), "shape": sizes, "data_offsets": [int(first), int(last)]} if (
+                _contains(dtype, found)
+                and sizes == list(shape)
+                and 0 <= first <= last <= len(data) - start
+                and last - first == math.prod(shape) * ITEM_BYTES[found]
+            ):
+                stored = torch.empty(shape, dtype=_STORED[found])
+                view(stored)[:] = data[start + first : start + last]
+                tensors[key] = stored.to(DTYPES[dtype])
+            case other:
+                raise ValueError(f"tensor {key!r} is {other}, expected {NAMES[dtype]} {list(shape)}")
+    return tensors
+
+
+def _contains(dtype: str, stored: str) -> bool:
+    """Whether every number of the dtype ``stored`` is one of ``dtype``, too."""
+    if stored == NAMES[dtype]:
+        return True
+    found = _STORED.get(stored)
+    return found is not None and found.is_floating_point and torch.promote_types(found, DTYPES[dtype]) == DTYPES[dtype]
+
+
+def read(source: bytes | memoryview, expected: TensorLayout, *, with_optimizer: bool) -> dict[str, Tensor]:
+    """Read the tensors of a state object into memory that torch allocated. Raises ``ValueError`` with the invalid tensor."""
+    data, header, start = _opened(source)
+    for key in sorted(header.keys() ^ expected.keys()):
+        raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
+    tensors: dict[str, Tensor] = {}
+    end = 0
+    for key, (dtype, shape) in expected.items():
+        size = math.prod(shape) * DTYPES[dtype].itemsize
+        wanted = {"dtype": NAMES[dtype], "shape": list(shape), "data_offsets": [end, end + size]}
+        if header[key] != wanted:
+            raise ValueError(f"tensor {key!r} is {header[key]}, expected {wanted}")
+        if with_optimizer or key.startswith("param."):
+            tensors[key] = torch.empty(shape, dtype=DTYPES[dtype])
+            chunk = data[start + end : start + end + size]
+            if len(chunk) != size:
+                raise ValueError(f"tensor {key!r} is truncated")
+            view(tensors[key])[:] = chunk
+        end += size
+    if start + end != len(data):
+        raise ValueError(f"{len(data)} bytes, expected {start + end}")
+    return tensors

@@ -1,0 +1,1 @@
+"""Dataset preparation from tables, text and remote sources."""

@@ -1,0 +1,95 @@
+"""Files elsewhere, read block by block. No byte is used before the hash of its block was checked."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+from collections import OrderedDict
+from collections.abc import Callable
+from threading import Lock
+
+from dcnr.errors import CorruptObject
+from dcnr.session.origin import OriginFile
+
+Read = Callable[[str, int, int, int], bytes]
+"""(URI, size of the file, start, length): see :meth:`dcnr.data.remote.files.Sources.read`."""
+
+
+class Blocks:
+    """A cache of blocks, least recently used first out. May be used by several threads at once."""
+
+    def __init__(self, read: Read, cache_bytes: int) -> None:
+        self._read = read
+        self._most = cache_bytes
+        self._kept: OrderedDict[str, bytes] = OrderedDict()
+        self._size = 0
+        self._lock = Lock()
+
+    def read(self, file: OriginFile, block_bytes: int, start: int, length: int) -> bytes:
+        """A range within the file. Neighbouring blocks that are missing are requested together.
+
+        Raises :class:`CorruptObject` if the file has changed, and the errors of the source.
+        """
+        first, end = start // block_bytes, -(-(start + length) // block_bytes)
+        found = {number: self._find(file.blocks[number]) for number in range(first, end)}
+        missing = [number for number, block in found.items() if block is None]
+        while missing:
+            run = next((n for n in range(len(missing)) if missing[n] != missing[0] + n), len(missing))
+            begin = missing[0] * block_bytes
+            stop = min(file.size, (missing[0] + run) * block_bytes)
+            data = self._read(file.uri, file.size, begin, stop - begin)
+            for place, number in enumerate(missing[:run]):
+                found[number] = self._checked(file, number, data[place * block_bytes : (place + 1) * block_bytes])
+            del missing[:run]
+        joined = b"".join(block for block in found.values() if block is not None)
+        return joined[start - first * block_bytes :][:length]
+
+    def _checked(self, file: OriginFile, number: int, block: bytes) -> bytes:
+        if hashlib.sha256(block).hexdigest() != file.blocks[number]:
+            raise CorruptObject(
+                f"{file.uri}: block {number} has changed since the dataset was added: add it again to train on the new file"
+            )
+        with self._lock:
+            if file.blocks[number] not in self._kept:
+                self._kept[file.blocks[number]] = block
+                self._size += len(block)
+            while self._size > self._most:
+                self._size -= len(self._kept.popitem(last=False)[1])
+        return block
+
+    def _find(self, sha256: str) -> bytes | None:
+        with self._lock:
+            if sha256 in self._kept:
+                self._kept.move_to_end(sha256)
+            return self._kept.get(sha256)
+
+
+class BlockFile(io.RawIOBase):
+    """A file elsewhere as a Python file, for libraries."""
+
+    def __init__(self, blocks: Blocks, file: OriginFile, block_bytes: int) -> None:
+        self._blocks = blocks
+        self._file = file
+        self._block_bytes = block_bytes
+        self._at = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        return self._at
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        self._at = offset + {io.SEEK_SET: 0, io.SEEK_CUR: self._at, io.SEEK_END: self._file.size}[whence]
+        return self._at
+
+    def readinto(self, buffer: object) -> int:
+        view = memoryview(buffer).cast("B")  # type: ignore[arg-type]
+        length = max(0, min(len(view), self._file.size - self._at))
+        if length:
+            view[:length] = self._blocks.read(self._file, self._block_bytes, self._at, length)
+            self._at += length
+        return length

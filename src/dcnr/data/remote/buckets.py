@@ -1,0 +1,145 @@
+"""Objects in the buckets of an S3 server, through obstore.
+
+The server and the keys are those of this process's environment, so they are the choice of who runs it. Without keys, requests are
+not signed, which suffices for public buckets. obstore would otherwise look for keys at a cloud's metadata service.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+from urllib.parse import quote, unquote
+
+import obstore
+from obstore import store as obstores
+from obstore.exceptions import BaseError, PermissionDeniedError, PreconditionError, UnauthenticatedError
+
+from dcnr.config import Limits
+from dcnr.data.remote.source import CHUNK_BYTES, Source
+from dcnr.errors import CorruptObject, DCNRError, Refused, Unavailable, UsageError
+
+_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_BUCKET = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
+_STATUS = re.compile(r"status code: (\d{3})")
+_PART_BYTES = 8 << 20
+
+
+def _parts(uri: str) -> tuple[str, str]:
+    """Bucket and name. Raises :class:`UsageError`."""
+    found = _BUCKET.fullmatch(uri)
+    if found is None:
+        raise UsageError(f"{uri}: expected s3://BUCKET/NAME, with a bucket of 3 to 63 small letters and digits")
+    return found[1], unquote(found[2] or "").strip("/")
+
+
+class Buckets:
+    """Reads ``s3://BUCKET/NAME``. Its methods block and may be called by several threads at once."""
+
+    def __init__(self, environment: Mapping[str, str], limits: Limits) -> None:
+        """``environment`` has the ``AWS_`` variables. obstore reads the keys from the process's environment."""
+        self._environment = environment
+        self._limits = limits
+        self._stores: dict[str, obstores.S3Store] = {}
+        """Connections by bucket, which are used again."""
+
+    def open(self, uri: str) -> list[Source]:
+        """The object with this name, or else all objects below it, in the order of their names.
+
+        Raises :class:`UsageError` for an invalid URI, and the errors of :class:`Source`.
+        """
+        bucket, name = _parts(uri)
+        store = self._connected(uri, bucket)
+        if name and not uri.endswith("/"):
+            try:
+                return [self._source(store, bucket, obstore.head(store, name), name.rpartition("/")[2])]
+            except FileNotFoundError:
+                pass  # It may be a folder.
+            except (BaseError, OSError, ValueError) as error:
+                raise self._error(uri, error) from error
+        sources: list[Source] = []
+        try:
+            for several in obstore.list(store, name or None):
+                for one in several:
+                    below = one["path"][len(name) :].lstrip("/")
+                    hidden = any(part.startswith(".") for part in below.split("/"))
+                    if one["size"] and not hidden:
+                        sources.append(self._source(store, bucket, one, below))
+        except (BaseError, OSError, ValueError) as error:
+            raise self._error(uri, error) from error
+        if not sources:
+            raise Refused(f"{uri}: the bucket has no object of this name, and none below it")
+        return sorted(sources, key=lambda source: source.name)
+
+    def read(self, uri: str, start: int, length: int) -> bytes:
+        """A range of the object with this name. Its errors are those of :class:`Source`."""
+        bucket, path = _parts(uri)
+        return self._read(self._connected(uri, bucket), uri, path, {"range": (start, start + length)}, length)
+
+    def _read(self, store: obstores.S3Store, uri: str, path: str, options: obstore.GetOptions, length: int) -> bytes:
+        try:
+            data = bytes(obstore.get(store, path, options=options).bytes())
+        except (BaseError, OSError, ValueError) as error:
+            raise self._error(uri, error) from error
+        if len(data) != length:
+            raise CorruptObject(f"{uri}: the object has changed: it is shorter than before")
+        return data
+
+    def _connected(self, uri: str, bucket: str) -> obstores.S3Store:
+        if bucket not in self._stores:
+            self._stores[bucket] = self._connect(uri, bucket)
+        return self._stores[bucket]
+
+    def _connect(self, uri: str, bucket: str) -> obstores.S3Store:
+        endpoint = next((self._environment[name] for name in _ENDPOINTS if self._environment.get(name)), None)
+        config: obstores.S3Config = {"skip_signature": not self._environment.get("AWS_ACCESS_KEY_ID")}
+        if endpoint is not None:
+            config["endpoint"] = endpoint
+        try:
+            return obstores.S3Store(
+                bucket,
+                config=config,
+                client_options={
+                    "allow_http": endpoint is not None and endpoint.startswith("http://"),
+                    "timeout": timedelta(seconds=self._limits.store_request_timeout_s),
+                },
+                retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=self._limits.store_give_up_s)},
+            )
+        except BaseError as error:
+            raise self._error(uri, error) from error
+
+    def _source(self, store: obstores.S3Store, bucket: str, found: obstore.ObjectMeta, name: str) -> Source:
+        path, size = found["path"], found["size"]
+        uri = f"s3://{bucket}/{quote(path)}"
+
+        def read(start: int, length: int) -> bytes:
+            # All parts must be of the object that was found at first.
+            return self._read(store, uri, path, {"range": (start, start + length), "if_match": found["e_tag"]}, length)
+
+        def chunks() -> Iterator[bytes]:
+            # In parts, so that each has its own time limit.
+            for start in range(0, size, _PART_BYTES):
+                part = read(start, min(_PART_BYTES, size - start))
+                yield from (part[at : at + CHUNK_BYTES] for at in range(0, len(part), CHUNK_BYTES))
+
+        return Source(uri=uri, name=name, size=size, ranges=True, chunks=chunks, read=read)
+
+    def _error(self, uri: str, error: Exception) -> DCNRError:
+        text = str(error).partition("\n\nDebug source:")[0]
+        status = _STATUS.search(text)
+        match error:
+            case _ if isinstance(error, FileNotFoundError) or (status and status[1] == "404"):
+                return Refused(f"{uri}: the bucket or the object does not exist (404)")
+            case PermissionDeniedError() | UnauthenticatedError():
+                cause = ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                if self._environment.get("AWS_ACCESS_KEY_ID"):
+                    cause = ": the key in AWS_ACCESS_KEY_ID has no permission"
+                return Refused(f"{uri}: the server does not allow it (403){cause}")
+            case PreconditionError():
+                return CorruptObject(f"{uri}: the object has changed while it was being read")
+            case _ if "redirect" in text:
+                return Refused(f"{uri}: the bucket is in another region: set AWS_REGION")
+            case _ if status:
+                return Unavailable(f"{uri}: the server answers {status[1]}")
+            case _:
+                return Unavailable(f"{uri}: {text.splitlines()[0] if text else type(error).__name__}")

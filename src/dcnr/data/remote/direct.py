@@ -1,0 +1,148 @@
+"""Reads the rows of a PNode's microbatches directly from where a table is, if the PNode's volunteer allows its server.
+
+Everything else comes through the data service: text, tables in the store, buckets, and rows that cannot be read from here.
+Rows are requested when a microbatch is opened, which is before they are needed. For a few rows, large parts of a table may
+have to be read. If that takes long, it continues in the background, and the data service is asked until it has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections import OrderedDict
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from dcnr.config import Limits
+from dcnr.data.remote.addresses import Permission
+from dcnr.data.remote.blocks import Read
+from dcnr.data.remote.tables import RemoteTables
+from dcnr.dataservice.rows import RowReader
+from dcnr.errors import CorruptObject, DCNRError
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import TensorRef
+from dcnr.protocol.messages import RowsRef
+from dcnr.runtime.ports import ColumnData, Content, ObjectTransfer, TensorTable
+from dcnr.session.dataset import Manifest, shard_key
+
+logger = logging.getLogger(__name__)
+_MANIFESTS_KEPT = 16
+_FAILURES = (DCNRError, MemoryError, RuntimeError, ValueError)
+"""What can go wrong here, the allocation of tensors included."""
+
+
+class Service(ObjectTransfer, Protocol):
+    """A client of the data services of several orchestrators."""
+
+    async def get_dataset(self, name: str, peer: PeerId | None = None) -> tuple[str, bytes]: ...
+
+    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes: ...
+
+
+class DirectTransfer:
+    """Implements :class:`~dcnr.runtime.ports.ObjectTransfer`."""
+
+    def __init__(
+        self, service: Service, read: Read, table: TensorTable, permission: Permission, folder: Path, limits: Limits
+    ) -> None:
+        """``read`` reads from the hosts that ``permission`` names. ``folder`` has parts of tables,
+        perhaps those of an earlier process."""
+        self._service = service
+        self._table = table
+        self._permission = permission
+        self._limits = limits
+        self._reader = RowReader(self._object, RemoteTables(read, self._held_out, folder, limits), limits)
+        self._manifests: OrderedDict[str, Manifest] = OrderedDict()
+        self._peer: PeerId | None = None
+        """The orchestrator that has asked for rows last. Each can read every dataset."""
+        self._avoided: dict[str, float] = {}
+        """Datasets that could not be read from here, with the loop's time until which the service is asked at once."""
+        self._late: dict[str, asyncio.Task[list[ColumnData] | None]] = {}
+        """By dataset: reading that took too long and continues."""
+
+    async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
+        self._peer = peer
+        now = asyncio.get_running_loop().time()
+        if self._avoided.get(ref.dataset, 0.0) <= now and ref.dataset not in self._late:
+            try:
+                columns = await self._in_time(ref)
+                if columns is not None:
+                    return await asyncio.to_thread(self._stored, columns)
+            except _FAILURES as error:
+                self._avoid(ref.dataset, error)
+        return await self._service.rows(peer, ref)
+
+    def _avoid(self, dataset: str, error: BaseException) -> None:
+        logger.warning("rows of dataset %s are read through the data service: %s", dataset[:12], error)
+        self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.guard_distrust_s
+
+    async def _in_time(self, ref: RowsRef) -> list[ColumnData] | None:
+        """The rows, or ``None`` if they may not be read from here or do not arrive in time."""
+        reading = asyncio.create_task(self._read(ref))
+        try:
+            await asyncio.wait({reading}, timeout=self._limits.direct_timeout_s)
+            if reading.done():
+                return reading.result()
+            if ref.dataset not in self._late:
+                logger.info("rows of dataset %s take long, so the data service is asked", ref.dataset[:12])
+                self._late[ref.dataset] = reading
+                reading.add_done_callback(partial(self._caught_up, ref.dataset))
+            return None
+        finally:
+            if self._late.get(ref.dataset) is not reading:
+                reading.cancel()
+
+    def _caught_up(self, dataset: str, reading: asyncio.Task[list[ColumnData] | None]) -> None:
+        del self._late[dataset]
+        if not reading.cancelled() and (error := reading.exception()) is not None:
+            self._avoid(dataset, error)
+
+    async def _read(self, ref: RowsRef) -> list[ColumnData] | None:
+        manifest = await self._manifest(ref.dataset)
+        return await self._reader.rows(manifest, ref) if self._is_allowed(manifest) else None
+
+    async def get_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
+    ) -> bytes:
+        return await self._service.get_object(peer, session, sha256, token, address)
+
+    async def put_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
+    ) -> None:
+        await self._service.put_object(peer, session, sha256, token, data, address)
+
+    def _is_allowed(self, manifest: Manifest) -> bool:
+        origin = manifest.origin
+        return origin is not None and all(self._permission.allows(f.uri) for f in (*origin.train, *origin.validation))
+
+    async def _manifest(self, dataset: str) -> Manifest:
+        if dataset not in self._manifests:
+            manifest = Manifest.from_bytes((await self._service.get_dataset(dataset, self._peer))[1])
+            if manifest.id != dataset:
+                raise CorruptObject(f"the manifest of dataset {dataset} has another hash")
+            self._manifests[dataset] = manifest
+            if len(self._manifests) > _MANIFESTS_KEPT:
+                self._manifests.popitem(last=False)
+        return self._manifests[dataset]
+
+    async def _object(self, key: str, start: int, length: int | None) -> bytes:
+        data = await self._service.get_dataset_object(key, "", self._peer)
+        return data[start:] if length is None else data[start : start + length]
+
+    async def _held_out(self, sha256: str) -> bytes:
+        return await self._object(shard_key(Sha256(sha256)), 0, None)
+
+    def _stored(self, columns: Sequence[ColumnData]) -> tuple[TensorRef, ...]:
+        """Raises what the backend raises if there is no memory. Then the table has none of the columns."""
+        tensors = []
+        for column in columns:
+            tensors.append(self._table.backend.empty(column.shape, column.dtype))
+            self._table.backend.view(tensors[-1])[:] = column.data
+        digests = [hashlib.sha256(column.data).hexdigest() for column in columns]
+        return tuple(
+            TensorRef(handle=self._table.put(tensor), shape=column.shape, dtype=column.dtype, digest=digest)
+            for tensor, column, digest in zip(tensors, columns, digests, strict=True)
+        )

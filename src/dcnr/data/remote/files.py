@@ -1,0 +1,294 @@
+"""Makes what a user names available as files on this machine, so that all readers need only files."""
+
+from __future__ import annotations
+
+import glob
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path, PurePath, PurePosixPath
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote, urlsplit
+
+from dcnr.config import Limits
+from dcnr.data.remote.addresses import Permission
+from dcnr.data.remote.saved import belonging, below, check_selected, saved_files
+from dcnr.data.remote.source import UNKNOWN, Source
+from dcnr.data.remote.splits import Splits, splits
+from dcnr.data.remote.web import Web, WebPage, shown
+from dcnr.dataservice.file_kinds import is_data, is_of_program
+from dcnr.errors import InvalidData, NotInThisVersion, Refused, Unavailable, UsageError
+from dcnr.model.memory import mb
+
+if TYPE_CHECKING:
+    from dcnr.data.remote.buckets import Buckets
+
+_NAME_CHARACTERS = 200
+_FILE_NAME_BYTES = 240
+_DESCRIPTION_BYTES = 16 << 20
+"""Most that is read of a file that describes a dataset."""
+Progress = Callable[[str, int, int], None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Files:
+    """Paths and globs on this machine. ``validation`` is empty unless the source has such a split."""
+
+    train: Sequence[str | Path]
+    validation: Sequence[str | Path]
+    unused: Sequence[str]
+    """Names of the files of the split ``test``, if there is also one for validation."""
+    uris: Mapping[str, str]
+    """The URIs of those copies whose files can be read in parts, and without a key in the URI."""
+    name: str
+    """Default name of the dataset, if the first source is a URI or a folder of ``datasets``; otherwise empty."""
+
+
+class Sources:
+    """Opens URIs, and folders in the layout of ``datasets``."""
+
+    def __init__(self, permission: Permission, buckets: Callable[[], Buckets], limits: Limits) -> None:
+        """``buckets`` is only called for ``s3://``, because its library takes 20 MB."""
+        self.permission = permission
+        self._web = Web(permission, limits)
+        self._buckets = buckets
+        self._limits = limits
+
+    def open(self, uri: str) -> list[Source]:
+        """The files that a URI names. Raises :class:`NotInThisVersion` for an unknown scheme, and the errors of the
+        servers (:class:`Web`, :class:`Buckets`)."""
+        match urlsplit(uri).scheme.lower():
+            case "http" | "https":
+                return self._open_web(uri)
+            case "s3":
+                return self._buckets().open(uri)
+            case scheme:
+                raise NotInThisVersion(
+                    f"data at {shown(uri)}: {scheme}:// is not supported in this version; give http://, https://, s3://, a "
+                    "file, a folder or a glob"
+                )
+
+    def _open_web(self, uri: str) -> list[Source]:
+        """A file, or those of a saved dataset: web servers do not list folders, but the descriptions of a dataset name its files."""
+        try:
+            return [self._web.open(uri)]
+        except (Refused, WebPage):
+            parts = urlsplit(uri)
+
+            def opened(name: str) -> Source:
+                path = f"{parts.path.rstrip('/')}/{quote(name)}"
+                return self._web.open(parts._replace(path=path).geturl())
+
+            def read(name: str) -> bytes | None:
+                try:
+                    return _content(opened(name))
+                except (Refused, WebPage):
+                    return None
+
+            files = {} if is_data(PurePosixPath(parts.path)) else saved_files(shown(uri), read)
+            if not files:
+                raise
+            return [replace(opened(file), name=name) for name, file in files.items()]
+
+    def read(self, uri: str, size: int, start: int, length: int) -> bytes:
+        """A range of a file that others have named, and that had ``size`` bytes. Its errors are those of :class:`Source`.
+
+        The keys of this process are only used for buckets that were named at its start.
+        """
+        if uri.startswith("s3://"):
+            self.permission.check_bucket(uri)
+            return self._buckets().read(uri, start, length)
+        return self._web.read(uri, size, start, length)
+
+    @contextmanager
+    def as_files(self, given: Sequence[str | Path], progress: Progress) -> Iterator[Files]:
+        """Copies of the files behind URIs exist until the block ends. Errors in the block name the URI, not the copy.
+
+        ``progress`` is called with what is being done, the bytes that are done, and all bytes (0 = not known). It may raise to
+        stop the work.
+
+        Raises :class:`InvalidData` if they are larger than the limit, and :class:`Unavailable` if they do not fit on the
+        disk; both before they are read.
+        """
+        train: list[str | Path] = []
+        validation: list[str | Path] = []
+        unused: list[str] = []
+        default = ""
+        with tempfile.TemporaryDirectory(prefix="dcnr-data-") as scratch:
+            names: dict[str, str] = {}
+            """The name of the source of each copy."""
+            uris: dict[str, str] = {}
+            selected = _selected(given)
+            if selected is not None:
+                train = [_readable(path, Path(scratch), names) for path in selected.train]
+                validation = [_readable(path, Path(scratch), names) for path in selected.validation]
+                unused = [*selected.unused]
+            for number, item in enumerate(given if selected is None else ()):
+                folder = Path(scratch) / str(number)
+                layout, found = self._found(item, folder, names, uris, progress)
+                if layout is None:
+                    train.extend(_readable(path, folder, names) for path in found.values())
+                else:
+                    train.extend(_readable(found[name], folder, names) for name in layout.train)
+                    validation.extend(_readable(found[name], folder, names) for name in layout.validation)
+                    unused.extend(layout.unused)
+                if number == 0 and (layout is not None or _is_uri(item)):
+                    default = _default_name(item, layout is not None)
+            try:
+                yield Files(train=train, validation=validation, unused=unused, uris=uris, name=default)
+            except (InvalidData, UsageError) as error:
+                text = str(error)
+                for copy, name in names.items():
+                    text = text.replace(copy, name)
+                if text == str(error):
+                    raise
+                raise type(error)(text) from error
+
+    def _found(
+        self, item: str | Path, folder: Path, names: dict[str, str], uris: dict[str, str], progress: Progress
+    ) -> tuple[Splits | None, Mapping[str, str | Path]]:
+        """The splits of a source, and its files by their names. A path or glob without splits is returned as it is."""
+        if not _is_uri(item):
+            path = Path(os.path.expanduser(item))
+            everything = {p.relative_to(path).as_posix(): p for p in path.rglob("*")} if path.is_dir() else {}
+            inside = {n: p for n, p in everything.items() if p.is_file() and not is_of_program(PurePosixPath(n))}
+            files = belonging(str(path), inside, below(path))
+            layout = splits(str(path), list(files))
+            return layout, {str(item): item} if layout is None else {name: inside[files[name]] for name in files}
+        uri = str(item)
+        opened = {source.name: source for source in self.open(uri)}
+        there = {name: one for name, one in opened.items() if not is_of_program(PurePosixPath(name))} or opened
+        files = belonging(shown(uri), there, lambda name: _content(there[name]) if name in there else None)
+        layout = splits(shown(uri), list(files))
+        chosen = files if layout is None else (*layout.train, *layout.validation)
+        sources = [replace(there[files[name]], name=name) for name in chosen]
+        self._check_size(shown(uri), sources)
+        total = 0 if any(source.size == UNKNOWN for source in sources) else sum(source.size for source in sources)
+        done = 0
+        copies: dict[str, str | Path] = {}
+        for number, source in enumerate(sources):
+            copy = folder / str(number) / _plain(source.name)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            names[str(copy)] = source.uri
+            if source.ranges and "?" not in uri:
+                uris[str(copy)] = source.uri
+            for size in self._copied(source, copy):
+                done += size
+                progress("downloading", done, total)
+            copies[source.name] = copy
+        return layout, copies
+
+    def _check_size(self, uri: str, sources: Iterable[Source]) -> None:
+        size = sum(max(0, source.size) for source in sources)
+        if size > self._limits.source_bytes:
+            raise InvalidData(f"{uri}: {mb(size)}, more than {mb(self._limits.source_bytes)}: add it in parts")
+        free = shutil.disk_usage(tempfile.gettempdir()).free
+        if size > free:
+            raise Unavailable(
+                f"{uri}: {mb(size)}, but {tempfile.gettempdir()} has only {mb(free)} free: set TMPDIR to a folder with more"
+            )
+
+    def _copied(self, source: Source, copy: Path) -> Iterator[int]:
+        """Copy a file, and yield the size of each part."""
+        if source.size == 0:
+            raise InvalidData(f"{source.uri}: empty")
+        arrived = 0
+        with copy.open("wb") as file:
+            for chunk in source.chunks():
+                arrived += len(chunk)
+                if source.size == UNKNOWN and arrived > self._limits.source_bytes:
+                    raise InvalidData(f"{source.uri}: more than {mb(self._limits.source_bytes)}")
+                try:
+                    file.write(chunk)
+                except OSError as error:
+                    raise Unavailable(f"{source.uri}: cannot be copied to {copy.parent}: {error.strerror}") from error
+                yield len(chunk)
+
+
+def _content(source: Source) -> bytes:
+    """The description of a dataset. Raises :class:`InvalidData` if it is too large for one."""
+    data = b""
+    for chunk in source.chunks():
+        data += chunk
+        if len(data) > _DESCRIPTION_BYTES:
+            raise InvalidData(f"{source.uri}: more than {_DESCRIPTION_BYTES} bytes, expected a list of files")
+    return data
+
+
+def _selected(given: Sequence[str | Path]) -> Splits | None:
+    """The splits of files here that are named one by one or by globs, as paths; ``None`` if their names do not say them."""
+    files: list[str] = []
+    for item in given:
+        path = os.path.expanduser(item)
+        if _is_uri(item) or os.path.isdir(path):
+            return None
+        if os.path.isfile(path):
+            files.append(path)
+        else:
+            matches = filter(os.path.isfile, sorted(glob.glob(path, recursive=True)))
+            files += (m for m in matches if os.path.getsize(m) and not is_of_program(PurePath(os.path.basename(m))))
+    if len(files) < 2:
+        return None
+    check_selected(files)
+    # The folders above the files may have any name.
+    above = os.path.commonpath([os.path.dirname(os.path.abspath(file)) for file in files])
+    named = {PurePath(os.path.relpath(os.path.abspath(file), above)).as_posix(): file for file in files}
+    found = splits(above, list(named), selected=True)
+    if found is None:
+        return None
+    train, validation, unused = (
+        tuple(named[name] for name in part) for part in (found.train, found.validation, found.unused)
+    )
+    return Splits(train=train, validation=validation, unused=unused)
+
+
+def _plain(name: str) -> str:
+    """The last part of a server's name for a file, as a file system allows it, with its extension."""
+    last = "".join(c if c.isprintable() else "_" for c in name.rpartition("/")[2])
+    return last.encode()[-_FILE_NAME_BYTES:].decode(errors="ignore") if last not in ("", ".", "..") else "data"
+
+
+def _is_uri(item: str | Path) -> bool:
+    return isinstance(item, str) and "://" in item
+
+
+def _default_name(item: str | Path, folder: bool) -> str:
+    name = PurePosixPath(shown(item).rstrip("/") if isinstance(item, str) else item).name
+    plain = unquote(name if folder else PurePosixPath(name).stem)
+    return "".join(c if c.isprintable() else "_" for c in plain)[:_NAME_CHARACTERS]
+
+
+def _readable(path: str | Path, folder: Path, names: dict[str, str]) -> str | Path:
+    """The path itself; for an arrow file a copy as parquet, which all readers know."""
+    given = Path(path)
+    if given.suffix.lower() != ".arrow" or not given.is_file():
+        return path
+    copy = folder / "parquet" / f"{len(names)}.parquet"
+    names[str(copy)] = names.get(str(path), str(path))
+    _write_parquet(given, copy, names[str(copy)])
+    return copy
+
+
+def _write_parquet(path: Path, copy: Path, name: str) -> None:
+    """Copy an arrow file, batch by batch. Raises :class:`InvalidData`."""
+    try:
+        import pyarrow
+        from pyarrow import ipc, parquet
+    except ImportError as error:
+        raise UsageError(f"{name}: arrow needs pyarrow: pip install 'dcnr[parquet]'") from error
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        with pyarrow.memory_map(str(path)) as file:
+            # ``datasets`` writes streams; other programs write files, which start with their name.
+            is_file = file.read(6) == b"ARROW1"
+            file.seek(0)
+            reader: Any = ipc.open_file(file) if is_file else ipc.open_stream(file)
+            batches = (reader.get_batch(n) for n in range(reader.num_record_batches)) if is_file else reader
+            with parquet.ParquetWriter(copy, reader.schema) as writer:
+                for batch in batches:
+                    writer.write_batch(batch)
+    except (pyarrow.ArrowException, OSError) as error:
+        raise InvalidData(f"{name}: cannot be read: {error}") from error

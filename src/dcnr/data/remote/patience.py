@@ -1,0 +1,70 @@
+"""Keeps servers that do not answer from delaying those who read from others."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass
+from threading import Lock
+from urllib.parse import urlsplit
+
+from dcnr.config import Limits
+from dcnr.data.remote.blocks import Read
+from dcnr.errors import Unavailable
+
+FAILURES = 3
+"""So often in a row a server may let a reader wait in vain."""
+_SERVERS_KEPT = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Silence:
+    failures: int
+    until: float
+
+
+class Patience:
+    """Reads parts of files, but not from a server that has just been silent. May be used by several threads at once."""
+
+    def __init__(self, read: Read, limits: Limits, clock: Callable[[], float] = time.monotonic) -> None:
+        """``clock`` returns seconds."""
+        self._read = read
+        self._limits = limits
+        self._clock = clock
+        self._silent: OrderedDict[str, _Silence] = OrderedDict()
+        self._lock = Lock()
+
+    def read(self, uri: str, size: int, start: int, length: int) -> bytes:
+        """See :data:`~dcnr.data.remote.blocks.Read`. Raises :class:`Unavailable` at once while the server is not asked."""
+        server, begun = server_of(uri), self._clock()
+        silence = self._silent.get(server)
+        if silence is not None and silence.failures >= FAILURES and begun < silence.until:
+            raise Unavailable(
+                f"{uri}: {server} has not answered in time, so it is not asked for {silence.until - begun:.0f} s"
+            )
+        try:
+            data = self._read(uri, size, start, length)
+        except Unavailable:
+            now = self._clock()
+            # A quick failure delays nobody, and may concern one file only.
+            if now - begun >= self._limits.store_request_timeout_s / 2:
+                self._note(server, now)
+            raise
+        with self._lock:
+            self._silent.pop(server, None)
+        return data
+
+    def _note(self, server: str, now: float) -> None:
+        with self._lock:
+            before = self._silent.pop(server, None)
+            self._silent[server] = _Silence(
+                failures=1 if before is None else before.failures + 1, until=now + self._limits.silent_server_s
+            )
+            if len(self._silent) > _SERVERS_KEPT:
+                self._silent.popitem(last=False)
+
+
+def server_of(uri: str) -> str:
+    """Host and port, or the bucket."""
+    return urlsplit(uri).netloc

@@ -1,0 +1,354 @@
+"""Tables that stay where they are: makes the shards of a dataset from its parquet files elsewhere.
+
+Only the blocks with the necessary columns and rows are read. Finished shards are kept in a folder of limited size, because
+rows are read in random order. Parquet columns can only be read in whole row groups, so a row group that was read for one
+shard also gives the neighbouring shards that it contains.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import accumulate
+from pathlib import Path
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dcnr.config import Limits
+from dcnr.data.remote.blocks import BlockFile, Blocks, Read
+from dcnr.data.remote.patience import Patience, server_of
+from dcnr.data.remote.shard_folder import ShardFolder
+from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
+from dcnr.ids import Sha256
+from dcnr.session.dataset import Column, Manifest
+from dcnr.session.origin import Origin, OriginFile
+
+logger = logging.getLogger(__name__)
+_T = TypeVar("_T")
+_ATTEMPTS = 3
+_MALFORMED = (
+    ArithmeticError,
+    AttributeError,
+    BufferError,
+    LookupError,
+    MemoryError,
+    OSError,
+    RuntimeError,
+    TypeError,
+    ValueError,
+)
+"""What libraries raise for files that others have made: damaged pages, wrong sizes, columns of another kind."""
+_BITS_AT_ONCE = 1 << 16
+"""Bytes of bits that are unpacked at a time."""
+HeldOut = Callable[[str], Awaitable[bytes]]
+"""Reads the object with the bits of the held-out rows (:class:`Origin`) by its sha256."""
+
+
+class RemoteTables:
+    """Implements :class:`dcnr.runtime.ports.Tables`."""
+
+    def __init__(self, read: Read, held_out: HeldOut, folder: Path, limits: Limits) -> None:
+        """``folder`` may have the shards of an earlier process, and nothing else."""
+        self._blocks = Blocks(Patience(read, limits).read, limits.shard_cache_bytes)
+        self._held_out = held_out
+        self._kept = ShardFolder(folder, limits.table_cache_bytes, limits.table_cache_share)
+        self._limits = limits
+        self._threads = ThreadPoolExecutor(limits.tables_at_once, "tables")
+        """Their number limits the memory. They are separate, because they may wait for a server for long."""
+        self._reading: WeakValueDictionary[frozenset[str], asyncio.Lock] = WeakValueDictionary()
+        """One shard is made at a time from the same servers, so that a slow one delays only its own tables."""
+        self._making: set[asyncio.Task[bytes]] = set()
+        self._marks: OrderedDict[str, bytes] = OrderedDict()
+        """Bits of held-out rows by their sha256, which every shard of their datasets needs."""
+
+    async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
+        """A range of a shard; ``None`` = to its end. Every shard is checked when it is made.
+
+        Raises :class:`CorruptObject` if the file has changed, :class:`Refused` if it may not be read, and
+        :class:`StoreUnavailable` if it cannot be read now.
+        """
+        found = await asyncio.to_thread(self._kept.read, sha256, start, length)
+        if found is not None:
+            return found
+        lock = self._lock(manifest)
+        await lock.acquire()
+        # Whoever asks may give up, but will ask again, so the shard is made nevertheless.
+        making = asyncio.create_task(self._find_or_make(manifest, sha256, lock))
+        self._making.add(making)
+        making.add_done_callback(self._ended)
+        data = await asyncio.shield(making)
+        return data[start:] if length is None else data[start : start + length]
+
+    def _lock(self, manifest: Manifest) -> asyncio.Lock:
+        assert manifest.origin is not None
+        servers = frozenset(server_of(file.uri) for file in (*manifest.origin.train, *manifest.origin.validation))
+        return self._reading.setdefault(servers, asyncio.Lock())
+
+    async def _find_or_make(self, manifest: Manifest, sha256: Sha256, lock: asyncio.Lock) -> bytes:
+        """Releases the lock at the end."""
+        try:
+            data = await asyncio.to_thread(self._kept.read, sha256, 0, None)
+            if data is None:
+                data = await self._made(manifest, sha256)
+            return data
+        finally:
+            lock.release()
+
+    def _ended(self, making: asyncio.Task[bytes]) -> None:
+        self._making.discard(making)
+        if not making.cancelled():
+            making.exception()  # Perhaps nobody waits for it any more.
+
+    async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
+        """Read one row group of these columns, as many of them as a client waits for. Raises :class:`InvalidData` if a column
+        cannot be read as the manifest says, and the errors of :meth:`shard`."""
+        assert manifest.origin is not None
+        loop = asyncio.get_running_loop()
+        end = loop.time() + self._limits.request_timeout_s / 2
+        for column in columns:
+            if loop.time() < end:
+                async with self._lock(manifest):
+                    await self._tried(manifest, read_some, self._blocks, manifest.origin, column, self._limits)
+
+    async def _made(self, manifest: Manifest, sha256: Sha256) -> bytes:
+        """Make a shard and keep it."""
+        assert manifest.origin is not None
+        found = next(((run, at) for run in runs(manifest) for at, p in enumerate(run) if p.sha256 == sha256), None)
+        if found is None:
+            raise InvalidData(f"dataset {manifest.name!r} has no shard {sha256}")
+        run, at = found
+        maker = ShardMaker(self._blocks, manifest.origin, await self._bits(manifest.origin), self._limits)
+        data = await self._tried(manifest, maker.make, run[at])
+        if hashlib.sha256(data).hexdigest() != sha256:
+            raise CorruptObject(
+                f"dataset {manifest.name!r}: column {run[at].column.name!r} has other values than the manifest says"
+            )
+        await asyncio.to_thread(self._keep, maker, run, at, data)
+        return data
+
+    def _keep(self, maker: ShardMaker, run: Sequence[Place], at: int, data: bytes) -> None:
+        """Keep a shard and its neighbours. It comes last, because it is needed now."""
+        for place, other in maker.neighbours(run, at, self._kept.has):
+            if hashlib.sha256(other).hexdigest() != place.sha256 or not self._kept.keep(place.sha256, other):
+                break
+        self._kept.keep(run[at].sha256, data)
+
+    async def _tried(self, manifest: Manifest, read: Callable[..., _T], *arguments: Any) -> _T:
+        """Read from servers, in a thread."""
+        loop = asyncio.get_running_loop()
+        for attempt in range(1, _ATTEMPTS + 1):
+            try:
+                return await loop.run_in_executor(self._threads, read, *arguments)
+            except (Unavailable, Refused, CorruptObject) as error:
+                logger.warning("dataset %r, attempt %d of %d: %s", manifest.name, attempt, _ATTEMPTS, error)
+                if attempt == _ATTEMPTS:
+                    if isinstance(error, Unavailable):
+                        # The reader repeats the request for some time.
+                        raise StoreUnavailable(str(error)) from error
+                    raise
+            await asyncio.sleep(self._limits.store_retry_s)
+        raise AssertionError("the last attempt returns or raises")
+
+    async def _bits(self, origin: Origin) -> bytes:
+        if not origin.held_out:
+            return b""
+        if origin.held_out in self._marks:
+            self._marks.move_to_end(origin.held_out)
+            return self._marks[origin.held_out]
+        bits = await self._held_out(origin.held_out)
+        if len(bits) != origin.held_out_bytes or hashlib.sha256(bits).hexdigest() != origin.held_out:
+            raise CorruptObject(f"{origin.held_out} is damaged: it should say which rows are held out")
+        self._marks[origin.held_out] = bits
+        while len(self._marks) > 1 and sum(map(len, self._marks.values())) > self._limits.shard_cache_bytes:
+            self._marks.popitem(last=False)
+        return bits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Place:
+    """Which rows of a split a shard has."""
+
+    sha256: Sha256
+    split: str
+    column: Column
+    first: int
+    count: int
+
+
+def runs(manifest: Manifest) -> Iterator[tuple[Place, ...]]:
+    """The shards of each column and split, in order."""
+    for name in ("train", "validation"):
+        for column, shards in zip(manifest.stored, manifest.split(name).shards, strict=True):
+            starts = accumulate((shard.count for shard in shards), initial=0)
+            yield tuple(
+                Place(sha256=shard.sha256, split=name, column=column, first=first, count=shard.count)
+                for shard, first in zip(shards, starts, strict=False)
+            )
+
+
+class ShardMaker:
+    """Makes the bytes of shards, whose hashes are not checked. What was read for one is kept for its neighbours."""
+
+    def __init__(self, blocks: Blocks, origin: Origin, bits: bytes, limits: Limits) -> None:
+        """``bits``: the object ``origin.held_out``, empty if there is none."""
+        self._blocks = blocks
+        self._origin = origin
+        self._bits = bits
+        self._limits = limits
+        self._groups: dict[tuple[str, int], NDArray[np.generic]] = {}
+        """Row groups of the column that was read last, by file and first row: ``table_chunk_bytes`` of them."""
+
+    def make(self, place: Place) -> bytes:
+        """Raises :class:`InvalidData` if the files do not have this column, and the errors of :class:`Blocks`."""
+        self._groups = {}
+        data = self._cut(place, self._read)
+        if data is None:
+            uri = self._origin.files(place.split)[0].uri
+            raise InvalidData(f"{uri}: column {place.column.name!r} has fewer rows than the dataset's manifest says")
+        return data
+
+    def neighbours(
+        self, run: Sequence[Place], at: int, known: Callable[[Sha256], bool]
+    ) -> Iterator[tuple[Place, bytes]]:
+        """Those of ``run[at]``, which was made last, that need nothing else from the files. ``known`` ones are left out."""
+        here = sum(map(len, self._groups.values()))
+        for side in (range(at + 1, len(run)), range(at - 1, -1, -1)):
+            needed = run[at].count
+            for place in (run[number] for number in side):
+                needed += place.count
+                if needed > here:
+                    break
+                if known(place.sha256):
+                    continue
+                data = self._cut(place, self._kept)
+                if data is None:
+                    break
+                yield place, data
+
+    def _cut(
+        self, place: Place, read: Callable[[OriginFile, Column, int, int], Iterator[tuple[int, NDArray[np.generic]]]]
+    ) -> bytes | None:
+        """``None`` if ``read`` does not have all rows. It returns row groups with the number of their first row."""
+        if self._bits:
+            begin, chosen = chosen_rows(self._bits, place.split == "validation", place.first, place.count)
+        else:
+            begin, chosen = place.first, np.ones(place.count, dtype=np.bool_)
+        files = self._origin.files(place.split)
+        parts: list[NDArray[np.generic]] = []
+        done = 0
+        for file, start in zip(files, accumulate((file.rows for file in files), initial=0), strict=False):
+            low, high = max(0, begin - start), min(file.rows, begin + len(chosen) - start)
+            if low < high:
+                for first, group in read(file, place.column, low, high):
+                    values = group[max(0, low - first) : high - first]
+                    # Held-out rows are few among many, so keep only these.
+                    parts.append(values[chosen[done : done + len(values)]])
+                    done += len(values)
+        if done != len(chosen):
+            return None
+        return np.concatenate(parts).astype(np.dtype(place.column.dtype).newbyteorder("<"), copy=False).tobytes()
+
+    def _read(self, file: OriginFile, column: Column, low: int, high: int) -> Iterator[tuple[int, NDArray[np.generic]]]:
+        source = BlockFile(self._blocks, file, self._origin.block_bytes)
+        for first, group in _row_groups(source, file, column, low, high, self._limits):
+            if sum(kept.nbytes for kept in self._groups.values()) + group.nbytes <= self._limits.table_chunk_bytes:
+                self._groups[file.uri, first] = group
+            yield first, group
+
+    def _kept(self, file: OriginFile, _: Column, low: int, high: int) -> Iterator[tuple[int, NDArray[np.generic]]]:
+        for (uri, first), group in self._groups.items():
+            if uri == file.uri and first < high and low < first + len(group):
+                yield first, group
+
+
+def read_some(blocks: Blocks, origin: Origin, column: Column, limits: Limits) -> None:
+    """Read the first row group of a column. Raises the errors of :meth:`ShardMaker.make`."""
+    file = origin.train[0]
+    for _ in _row_groups(BlockFile(blocks, file, origin.block_bytes), file, column, 0, 1, limits):
+        pass
+
+
+def chosen_rows(
+    bits: bytes, held_out: bool, first: int, count: int, at_once: int = _BITS_AT_ONCE
+) -> tuple[int, NDArray[np.bool_]]:
+    """Where a run of rows of one side is in the table: its first row, and which of the rows from there on belong to it."""
+    at = seen = 0
+    begin = -1
+    parts: list[NDArray[np.bool_]] = []
+    for start in range(0, len(bits), at_once):
+        part = np.unpackbits(np.frombuffer(bits[start : start + at_once], np.uint8), bitorder="little") == held_out
+        here = int(part.sum())
+        if seen + here > first:
+            places = np.flatnonzero(part)
+            low = 0 if begin >= 0 else int(places[first - seen])
+            ends = seen + here >= first + count
+            parts.append(part[low : int(places[first + count - seen - 1]) + 1 if ends else len(part)])
+            begin = begin if begin >= 0 else at + low
+        seen, at = seen + here, at + len(part)
+        if seen >= first + count:
+            break
+    else:
+        raise InvalidData(f"{seen} rows are on this side of the split, expected at least {first + count}")
+    return begin, np.concatenate(parts)
+
+
+def _row_groups(
+    source: BlockFile, file: OriginFile, column: Column, low: int, high: int, limits: Limits
+) -> Iterator[tuple[int, NDArray[np.generic]]]:
+    """The row groups of a column with the rows from ``low`` to ``high``, and the number of the first row of each. Raises
+    :class:`InvalidData` for whatever is wrong with the file."""
+    try:
+        import pyarrow
+        from pyarrow import parquet
+    except ImportError as error:
+        raise Refused(
+            f"{file.uri}: parquet needs pyarrow, which is not installed here: pip install 'dcnr[parquet]'"
+        ) from error
+    try:
+        reader: Any = parquet.ParquetFile(source)
+        start = 0
+        for number in range(reader.metadata.num_row_groups):
+            group = reader.metadata.row_group(number)
+            begin, end = max(low, start), min(high, start + group.num_rows)
+            if begin < end:
+                largest = max(_chunk_bytes(group, column.name), (end - begin) * column.row_bytes)
+                if largest > limits.table_chunk_bytes:
+                    raise InvalidData(
+                        f"{file.uri}: column {column.name!r} has {largest} bytes in one row group, more than "
+                        f"{limits.table_chunk_bytes}"
+                    )
+                table = reader.read_row_group(number, columns=[column.name], use_threads=False)
+                numbers = _numbers(table.column(column.name), column)
+                if len(numbers) != group.num_rows:
+                    raise InvalidData(
+                        f"{file.uri}: column {column.name!r} has {len(numbers)} values of shape {list(column.shape)} in "
+                        f"{group.num_rows} rows"
+                    )
+                yield start, numbers
+            start += group.num_rows
+    except (pyarrow.ArrowException, *_MALFORMED) as error:
+        raise InvalidData(
+            f"{file.uri}: column {column.name!r} cannot be read as {column.dtype}{list(column.shape)}: {error}"
+        ) from error
+
+
+def _chunk_bytes(group: Any, name: str) -> int:
+    chunks = (group.column(place) for place in range(group.num_columns))
+    return sum(chunk.total_uncompressed_size for chunk in chunks if chunk.path_in_schema.split(".")[0] == name)
+
+
+def _numbers(values: Any, column: Column) -> NDArray[np.generic]:
+    """A column of numbers, or of lists of them, in the column's dtype. Wrong values are noticed by the hash of the shard."""
+    flat = values.combine_chunks()
+    for _ in column.shape:
+        flat = flat.flatten()
+    numbers: NDArray[np.generic] = flat.to_numpy(zero_copy_only=False).reshape(-1, *column.shape)
+    return numbers.astype(column.dtype, copy=False)

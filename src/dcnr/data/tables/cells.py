@@ -1,0 +1,361 @@
+"""The cells of one csv column: text that becomes numbers or classes."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from shlex import quote
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dcnr.config import LIMITS
+from dcnr.data.tables.advice import change, numbering
+from dcnr.data.tables.dialect import AnotherDialect
+from dcnr.data.tables.series import MISSING_REMEDY, MISSING_TEXTS, Series, composed, missing_label, numbered
+from dcnr.errors import InvalidData
+from dcnr.runtime.conversion import changed
+
+WHOLE = re.compile(r"[+-]?[0-9]+")
+DIGITS = re.compile(r"([+-]?[0-9]+)(?:\.0*)?")
+"""A whole number, also as programs write it into a column of real numbers: ``17.0``."""
+DECIMAL_COMMA = re.compile(r"[+-]?[0-9]*,[0-9]+([eE][+-]?[0-9]+)?")
+GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}([.,'\u2019\u00a0\u202f ])[0-9]{3}(\1[0-9]{3})*([.,][0-9]+)?")
+"""A number with separators of thousands."""
+THOUSANDS = re.compile(r"[+\-\u2212]?[1-9][0-9]{0,2}[.,][0-9]{3}")
+"""A number whose mark may separate thousands."""
+THOUSANDS_EXAMINED = 1000
+"""After this many of them in a column, its other numbers are not expected to tell more."""
+BOOLEANS = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
+"""In lower case, also as spreadsheets write them in German."""
+_WHOLE_CHARACTERS = frozenset("0123456789+- ")
+_REAL_CHARACTERS = _WHOLE_CHARACTERS | frozenset(".eE")
+_FLOAT32_MOST = float(np.finfo(np.float32).max)
+
+Found = tuple[int, str]
+"""A cell: its line (0 = not known) and its text."""
+
+
+class UnclearNumber(InvalidData):
+    """A number that can be read in two ways. Other files of the dataset may show which decimal mark is meant."""
+
+
+class Cells:
+    """Collects the numbers below one name of the header, piece by piece. ``column``: the column of the dataset to which they belong.
+
+    ``decimal``: the decimal mark. If it is a point, and not ``certain``, the first number with a decimal comma raises
+    :class:`~dcnr.data.tables.dialect.AnotherDialect`.
+    """
+
+    def __init__(self, path: Path, name: str, column: str, separator: str, decimal: str, certain: bool = False) -> None:
+        self._path = path
+        self._name = name
+        self._column = column
+        self._separator = separator
+        self._decimal = decimal
+        self._certain = certain
+        self._real = False
+        self._pieces: list[NDArray[Any]] = []
+        self._missing: list[NDArray[np.intp]] = []
+        self._rows = 0
+        self._counts = dict.fromkeys(("numbers", "booleans", "texts"), 0)
+        self.shows_decimal = False
+        """Whether a mark in this column can only be a decimal mark."""
+        self._thousands = 0
+        """Number of cells whose mark may separate thousands."""
+        self._has_large = False
+        """Whether there are numbers of a thousand or more without a separator."""
+        self.repeats_name = False
+        """Whether a cell contains the name of the column."""
+        self._first: dict[str, Found] = {}
+        """The first cell of a kind, for messages."""
+
+    # --- reading -------------------------------------------------------------------------------------------
+
+    def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
+        """Add the cells of some rows, with their lines if known."""
+        characters = set("".join(texts))
+        try:
+            # Python would accept 1_000 and digits of other scripts, which other programs do not.
+            if characters <= _WHOLE_CHARACTERS:
+                self.add_numbers(np.array(list(map(int, texts)), dtype=np.int64), texts.__getitem__, lines)
+                return
+            if characters <= _REAL_CHARACTERS and self._decimal == ".":
+                self.add_numbers(np.array(list(map(float, texts))), texts.__getitem__, lines)
+                return
+        except (ValueError, OverflowError):
+            pass
+        self._add_slowly(texts, lines)
+
+    def add_numbers(
+        self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None = None
+    ) -> None:
+        """Add cells that are all numbers: int64 if all are whole, else float64."""
+        self._counts["numbers"] += len(values)
+        self._real |= values.dtype == np.float64
+        self._keep(values, text_of, lines)
+
+    def _keep(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+        self._pieces.append(values)
+        self._rows += len(values)
+        self._check_marks(values, text_of, lines)
+        if values.dtype == np.float64:
+            self._check_digits(values, text_of, lines)
+
+    def _check_marks(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+        """Find out whether the marks are decimal marks: 1.234 can be more than a thousand."""
+        if self.shows_decimal:
+            return
+        self._has_large |= bool(((values >= 1000) | (values <= -1000)).any())
+        if values.dtype != np.float64:
+            return
+        fractions = np.flatnonzero((np.abs(values) < 1) & (values != 0))
+        if any(self._decimal in text_of(position) for position in map(int, fractions)):
+            self.shows_decimal = True
+            return
+        for position in range(len(values)):
+            if self._thousands == THOUSANDS_EXAMINED:
+                return
+            if self._decimal in (text := text_of(position).strip()):
+                if not THOUSANDS.fullmatch(text):
+                    self.shows_decimal = True
+                    return
+                self._thousands += 1
+                self._first.setdefault("thousands", (lines[position] if lines else 0, text))
+
+    @property
+    def may_have_thousands(self) -> bool:
+        """Whether all marks may separate thousands. Only other columns, or other files, can tell."""
+        return self._thousands > 0 and not self.shows_decimal
+
+    def check_marks(self) -> None:
+        """Raises :class:`UnclearNumber` if marks may separate thousands, and no larger number lacks a separator."""
+        if self.may_have_thousands and not self._has_large:
+            raise UnclearNumber(
+                f"{self._place(found := self._first['thousands'])}: found {found[1]!r}, which may be a whole number with a "
+                f"separator of thousands: write it without one; if the {'comma' if self._decimal == ',' else 'point'} is a "
+                f"decimal mark, say so by `dcnr data add --dtype {quote(f'{self._column}=float32')}`"
+            )
+
+    def _check_digits(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
+        """Remember the first whole numbers that lose digits as float32 or float64, and the first numbers beyond them."""
+
+        def cell(position: int) -> Found:
+            return lines[position] if lines else 0, text_of(position).strip()
+
+        for position in map(int, np.flatnonzero(np.abs(values) > _FLOAT32_MOST)):
+            # The text "inf" is allowed, but 1e400 is too large.
+            if any(map(str.isdigit, (found := cell(position))[1])):
+                self._first.setdefault("beyond float32", found)
+                if np.isinf(values[position]):
+                    self._first.setdefault("beyond float64", found)
+        with np.errstate(over="ignore"):
+            whole = (values == np.trunc(values)) & np.isfinite(values.astype(np.float32))
+            inexact = {
+                "float64": whole & (np.abs(values) >= 2**53),
+                "float32": whole & (values.astype(np.float32) != values),
+            }
+        for dtype, positions in inexact.items():
+            if f"rounded {dtype}" in self._first:
+                continue
+            for position in map(int, np.flatnonzero(positions)):
+                found = cell(position)
+                digits = DIGITS.fullmatch(found[1].replace(self._decimal, "."))
+                # Numbers such as 1e11 are measured, not counted.
+                if digits and (dtype == "float32" or int(digits[1]) != int(values[position])):
+                    self._first[f"rounded {dtype}"] = found
+                    # What float64 does not represent, float32 does not either.
+                    self._first.setdefault("rounded float32", found)
+                    break
+
+    def _add_slowly(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
+        """Add cells that are not all plain numbers."""
+        known: dict[str, tuple[str, float]] = {}
+        values: list[float] = []
+        missing: list[int] = []
+        for position, given in enumerate(texts):
+            if given not in known:
+                known[given] = self._cell(given.strip())
+            kind, value = known[given]
+            values.append(value)
+            if kind in self._counts:
+                self._counts[kind] += 1
+            if kind in ("missing", "infinite"):
+                missing.append(position)
+            if kind != "numbers" and kind not in self._first:
+                self._first[kind] = (lines[position] if lines else 0, given.strip())
+        self.repeats_name |= any(composed(given.strip()) == self._name for given in known)
+        if missing:
+            self._missing.append(np.array(missing, dtype=np.intp) + self._rows)
+        self._real |= any(type(value) is float for value in values)
+        try:
+            whole = all(type(value) is int for value in values)
+            numbers = np.array(values, dtype=np.int64 if whole else np.float64)
+        except OverflowError:
+            position = next(n for n, value in enumerate(values) if not -(2**63) <= value < 2**63)
+            self._first.setdefault("beyond int64", (lines[position] if lines else 0, texts[position].strip()))
+            numbers = np.array(values, dtype=np.float64)
+        self._keep(numbers, lambda n: texts[n] if known[texts[n]][0] == "numbers" else "", lines)
+
+    def _cell(self, text: str) -> tuple[str, float]:
+        """What a cell contains, and its number; 0 if it has none."""
+        lower = text.lower()
+        if lower in MISSING_TEXTS:
+            return "missing", 0
+        if lower in BOOLEANS:
+            return "booleans", BOOLEANS[lower]
+        # Some spreadsheets write the minus sign of typography.
+        text = text.replace("\u2212", "-")
+        if WHOLE.fullmatch(text):
+            return "numbers", int(text)
+        grouped = GROUPED.fullmatch(text)
+        if DECIMAL_COMMA.fullmatch(text):
+            if self._decimal == ",":
+                return "numbers", float(text.replace(",", "."))
+            # 1,234 is more than a thousand in English, but semicolons are written where commas are decimal marks.
+            if not self._certain and (self._separator == ";" or not grouped):
+                raise AnotherDialect(decimal=",")
+            return "ambiguous", 0
+        try:
+            # Python would accept 1_000, which other programs do not.
+            number = float(text if "_" not in text else "")
+        except ValueError:
+            return ("ambiguous" if grouped else "texts"), 0
+        if math.isinf(number) and not any(map(str.isdigit, text)):
+            return "infinite", 0  # Unlike 1e400, which is too large.
+        return ("ambiguous", 0) if self._decimal == "," and "." in text else ("numbers", number)
+
+    # --- the result ----------------------------------------------------------------------------------------
+
+    @property
+    def text(self) -> str | None:
+        """A value, if this is a column of text: most of its values are not numbers. Empty if it has no values."""
+        if self._counts["texts"] > self._counts["numbers"] + self._counts["booleans"]:
+            return self._first["texts"][1]
+        empty = self._rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
+        return "" if empty else None
+
+    def word_in(self, line: int) -> str:
+        """The text in a line, if it is the first one in this column that is neither a number nor missing."""
+        found = self._first.get("texts", (0, ""))
+        return found[1] if found[0] == line else ""
+
+    @property
+    def real(self) -> bool:
+        return self._real
+
+    @property
+    def missing(self) -> NDArray[np.bool_] | None:
+        """In which rows the value is missing; ``None`` = in none."""
+        if not self._missing:
+            return None
+        found = np.zeros(self._rows, dtype=np.bool_)
+        found[np.concatenate(self._missing)] = True
+        return found
+
+    def check(self, missing_allowed: bool) -> None:
+        """Raises :class:`InvalidData` for the first cell that is not a number."""
+        hint = (
+            f"(`dcnr data add --without {quote(self._column)}` leaves the column out, {numbering(self._name)}; "
+            "remove a row that is no data, such as a total)"
+        )
+        if found := self._first.get("ambiguous"):
+            raise UnclearNumber(
+                f"{self._place(found)}: found {found[1]!r}, expected a number without separators of thousands, and the same "
+                "decimal mark everywhere"
+            )
+        if found := self._first.get("texts"):
+            remedy = change(found[1])
+            if composed(found[1]) == self._name:
+                remedy = "if the names of the columns are repeated here, remove this line"
+            raise self._error(found, f"expected a number{f': {remedy}' if remedy else f' {hint}'}")
+        if self._counts["numbers"] and (found := self._first.get("booleans")):
+            raise self._error(found, f"expected a number as in other rows {hint}")
+        if not missing_allowed and (found := self._first.get("infinite")):
+            raise self._error(found, f"expected a finite number: {MISSING_REMEDY}")
+        if not missing_allowed and (found := self._first.get("missing")):
+            raise self._error(found, f"expected a number, but the value is missing: {MISSING_REMEDY}")
+
+    def rounded(self, dtype: str) -> Found | None:
+        """The first whole number that ``dtype`` does not represent exactly."""
+        if found := self._first.get(f"rounded {dtype}"):
+            return found
+        for piece in self._pieces:
+            if piece.dtype == np.int64 and (lost := changed(piece, dtype)).any():
+                return 0, str(piece[lost][0])
+        return None
+
+    @property
+    def rows(self) -> int:
+        return self._rows
+
+    def take(self, dtype: str, exact: bool) -> NDArray[Any]:
+        """All values, which are no longer kept here. Raises :class:`InvalidData` for a number beyond ``dtype``, and with ``exact`` for a whole number that it
+        rounds."""
+        if found := self._first.get(f"beyond {dtype}"):
+            raise InvalidData(f"{self._place(found)}: {found[1]} is beyond {dtype}")
+        if exact and dtype != "int64" and (found := self.rounded(dtype)):
+            raise InvalidData(
+                f"{self._place(found)}: {found[1]} has more digits than {dtype} represents; "
+                f"`dcnr data add --dtype {quote(f'{self._column}={dtype}')}` rounds the column"
+            )
+        pieces, self._pieces = self._pieces, []
+        if not pieces:
+            return np.zeros(0, dtype=dtype)
+        return np.concatenate([piece.astype(dtype, copy=False) for piece in pieces])
+
+    def _place(self, found: Found) -> str:
+        line = f"line {found[0]}, " if found[0] else ""
+        return f"{self._path}: {line}column {self._name!r}"
+
+    def _error(self, found: Found, expected: str) -> InvalidData:
+        return InvalidData(f"{self._place(found)}: found {found[1]!r}, {expected}")
+
+
+class Labels:
+    """Collects a column of classes, whose values are any text."""
+
+    def __init__(self, path: Path, name: str) -> None:
+        self._where = f"{path}: {{}}column {name!r}"
+        self._name = name
+        self._numbers: dict[str, int] = {}
+        self._pieces: list[NDArray[np.int64]] = []
+        self._first: dict[str, Found] = {}
+        """The first cell without a label, and the first one that has the name of the column."""
+
+    def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
+        """Add the cells of some rows, with their lines if known. Raises :class:`InvalidData` for too many classes."""
+        numbers = self._numbers
+        known = len(numbers)
+        piece = [numbers.setdefault(text.strip(), len(numbers)) for text in texts]
+        if len(numbers) > LIMITS.dataset_classes:
+            raise InvalidData(
+                f"{self._where.format('')}: found more than {LIMITS.dataset_classes} different values, expected labels"
+            )
+        for label in list(numbers)[known:]:
+            kind = "missing" if label.lower() in MISSING_TEXTS else "name" if composed(label) == self._name else ""
+            if kind and kind not in self._first:
+                position = piece.index(numbers[label])
+                self._first[kind] = (lines[position] if lines else 0, label)
+        self._pieces.append(np.array(piece, dtype=np.int64))
+
+    def series(self, missing: str) -> Series:
+        """Raises :class:`InvalidData` for a missing label, unless its row is left out."""
+        codes = np.concatenate(self._pieces) if self._pieces else np.zeros(0, dtype=np.int64)
+        if missing != "drop" and (found := self._first.get("missing")):
+            raise InvalidData(f"{self._place(found)}: {missing_label(found[1])}")
+        return numbered(codes, tuple(self._numbers))
+
+    def check_name(self) -> None:
+        """Raises :class:`InvalidData` if the name of the column is also a label, as in a file without a header."""
+        if found := self._first.get("name"):
+            raise InvalidData(
+                f"{self._place(found)}: found {found[1]!r}, which is also the name of the column: if the first line is a row of "
+                "the table, write the columns' names above it; if the names are repeated, remove that line"
+            )
+
+    def _place(self, found: Found) -> str:
+        return self._where.format(f"line {found[0]}, " if found[0] else "")

@@ -1,0 +1,131 @@
+"""Makes one column of several, so that a network reads them as one input.
+
+Users name the columns one by one, or by ranges: ``a..d`` means ``a``, ``d`` and all columns between them that nothing else reads.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dcnr.data.tables.advice import left_out
+from dcnr.data.tables.series import Arrays
+from dcnr.errors import InvalidData
+from dcnr.runtime.conversion import changed, converted, exactly, standard
+from dcnr.session.columns import RANGE
+from dcnr.session.dataset import listed
+
+FEWER_DIGITS = "write the column with fewer digits, such as in thousands"
+
+
+def sources(
+    columns: Mapping[str, Sequence[str]],
+    names: Sequence[str],
+    text: Mapping[str, str] | None = None,
+    alone: Collection[str] = (),
+) -> dict[str, list[str]]:
+    """The columns among ``names`` of which each of ``columns`` is made, in order. ``text``: columns that are left out because
+    they contain text, each with a value. ``alone``: columns that something else reads.
+
+    A range includes neither these nor a column that another one of ``columns`` names by itself, which is probably the target.
+    Raises :class:`InvalidData` if a column is missing or contains text.
+    """
+    text = text or {}
+    found: dict[str, list[str]] = {name: [] for name in columns}
+    for name, part in ((name, part) for name, parts in columns.items() for part in parts):
+        meant = _meant(part, names)
+        where = f"column {name}={part}"
+        if not meant:
+            ends = (end.rpartition(".") for end in part.split(RANGE))
+            whole = next((name for name, _, number in ends if name in names and number.isdecimal()), "")
+            hint = f". {whole}.0, {whole}.1 and so on are one column, {whole!r}" if whole else ""
+            raise InvalidData(f"{where}: there is no column {part!r}, found {listed(names)}{hint}")
+        outer = {meant[0], meant[-1]}
+        if part not in names:
+            others = {*alone, *(one for other, parts in columns.items() if other != name for one in parts)}
+            meant = [column for column in meant if column not in others]
+        if words := [column for column in meant if column in outer and column in text]:
+            raise InvalidData(f"{where}: expected numbers, found {left_out(words[0], text[words[0]])}")
+        meant = [column for column in meant if column not in text]
+        if not meant:
+            raise InvalidData(f"{where}: other inputs and targets read all of these columns")
+        found[name] += meant
+    return found
+
+
+def _meant(part: str, names: Sequence[str]) -> Sequence[str]:
+    """The column of this name, or those of a range; empty if there are none."""
+    if part in names:
+        return [part]
+    # Names may contain the mark of a range themselves.
+    for place in range(1, len(part) - len(RANGE)):
+        first, last = part[:place], part[place + len(RANGE) :]
+        if part.startswith(RANGE, place) and first in names and last in names:
+            return names[names.index(first) : names.index(last) + 1]
+    return []
+
+
+def combined(
+    tables: Sequence[Arrays], columns: Mapping[str, Sequence[str]], dtypes: Mapping[str, str] | None = None
+) -> list[Arrays]:
+    """The tables with new columns in place of those of which they are made (``columns``, from :func:`sources`), and of others with
+    the same names.
+
+    A new column has the elements of all its sources, row by row; one that is made of a single column keeps its shape. It is
+    int64 if all numbers are whole, else float32, or float64 where float32 would change a whole number, or has the dtype in
+    ``dtypes``. Raises :class:`InvalidData` if a source is missing.
+    """
+    replaced = {*columns, *(source for found in columns.values() for source in found)}
+    for name, found in columns.items():
+        if missing := [source for source in found if any(source not in table for table in tables)]:
+            raise InvalidData(f"column {name!r}: {missing[0]!r} is not in all files")
+    made: list[Arrays] = [{} for _ in tables]
+    for name, found in columns.items():
+        parts = [[standard(f"column {source!r}", table[source]) for source in found] for table in tables]
+        asked = (dtypes or {}).get(name)
+        dtype = np.dtype(asked or _dtype([part for side in parts for part in side]))
+        for new, side in zip(made, parts, strict=True):
+            new[name] = _joined(name, side, dtype, rounds=asked is not None)
+    results: list[Arrays] = []
+    for table, new in zip(tables, made, strict=True):
+        result: Arrays = {}
+        for column, values in table.items():
+            result |= {name: new[name] for name, found in columns.items() if found[0] == column}
+            if column not in replaced:
+                result[column] = values
+        results.append(result)
+    return results
+
+
+def _dtype(parts: Sequence[NDArray[Any]]) -> str:
+    if all(part.dtype == np.int64 for part in parts):
+        return "int64"
+    wide = any(
+        part.dtype == np.float64 or (part.dtype == np.int64 and changed(part, "float32").any()) for part in parts
+    )
+    return "float64" if wide else "float32"
+
+
+def _joined(name: str, parts: Sequence[NDArray[Any]], dtype: np.dtype[Any], *, rounds: bool) -> NDArray[Any]:
+    where = f"column {name!r}"
+    if len({len(part) for part in parts}) > 1:
+        raise InvalidData(
+            f"{where}: its columns have {min(map(len, parts))} to {max(map(len, parts))} rows, expected as many"
+        )
+
+    def fitted(part: NDArray[Any]) -> NDArray[Any]:
+        return converted(where, part, dtype) if rounds else exactly(where, part, dtype, FEWER_DIGITS)
+
+    if len(parts) == 1:
+        return fitted(parts[0])
+    widths = [math.prod(part.shape[1:]) for part in parts]
+    made: NDArray[Any] = np.empty((len(parts[0]), sum(widths)), dtype=dtype)
+    place = 0
+    for part, width in zip(parts, widths, strict=True):
+        made[:, place : place + width] = fitted(part).reshape(len(part), width)
+        place += width
+    return made

@@ -1,0 +1,209 @@
+"""Finds out how a csv or tsv file is written: its encoding, its separator, and the line with the names of its columns."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from dcnr.data.tables.encoding import UTF8, WINDOWS, encoding_of
+from dcnr.data.tables.series import composed
+from dcnr.dataservice.file_kinds import POINTED, POINTER
+from dcnr.errors import InvalidData
+
+SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
+"""The separators that are detected, with their names."""
+LINES = 100
+"""The number of lines that are examined."""
+LINE_CHARACTERS_MOST = 16 << 20
+"""Longer lines do not belong to a table. Reading them would take memory without limit."""
+TITLES_MOST = 20
+"""The header is among this number of rows."""
+_OTHER_KINDS = {
+    b"PK\x03\x04": "an Excel workbook (xlsx) or another zip archive: open it in a spreadsheet and save it as 'CSV UTF-8'",
+    b"\xd0\xcf\x11\xe0": "an old Excel workbook (xls): open it in a spreadsheet and save it as 'CSV UTF-8'",
+    b"PAR1": "a parquet file: give it the extension .parquet",
+    b"\x1f\x8b": "compressed by gzip: unpack it",
+    b"%PDF-": "a PDF: export its table as csv",
+    b"<!doctype html": "a web page: download the file itself",
+    b"<html": "a web page: download the file itself",
+    POINTER: POINTED,
+}
+"""Beginnings of files that are no csv, in lower case where they are text, with what to do."""
+UNQUOTED = ("\t", "|")
+"""Separators that text rarely contains, so that programs write it without quotation marks around it."""
+_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+"""A first line by which spreadsheets are told the separator."""
+
+
+class AnotherDialect(Exception):
+    """Later lines show that a file is written in another way than its first ones. It must be read again with ``changes``."""
+
+    def __init__(self, **changes: Any) -> None:
+        super().__init__(changes)
+        self.changes = changes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dialect:
+    """How a file is written. ``lines``: number of lines up to the end of the header, which has the columns' names."""
+
+    encoding: str
+    separator: str
+    header: tuple[str, ...]
+    lines: int
+    titles: int = 0
+    """Number of rows above the header."""
+    decimal: str = "."
+    certain: bool = False
+    """Whether other files show the decimal mark."""
+    quoted: bool = True
+    """Whether quotation marks can enclose a cell. Otherwise they are text like all other characters."""
+
+    def notes(self) -> tuple[str, ...]:
+        """What differs from a plain csv."""
+        found = []
+        if self.encoding == WINDOWS:
+            found.append(
+                "Windows-1252 (assumed, because it is not UTF-8; if letters are wrong, save the file as UTF-8)"
+            )
+        elif self.encoding != UTF8:
+            found.append(self.encoding.upper())
+        if self.separator != ",":
+            found.append(f"separated by {SEPARATORS.get(self.separator, repr(self.separator))}")
+        if self.decimal == ",":
+            found.append("decimal commas")
+        if self.titles:
+            found.append(f"the names of the columns are in line {self.lines}")
+        if not self.quoted:
+            found.append("quotation marks are part of the text")
+        return tuple(found)
+
+
+def dialect_of(path: Path) -> Dialect:
+    """Raises :class:`InvalidData` if there is no text, and :class:`UnicodeDecodeError`."""
+    encoding = _encoding(path)
+    with path.open(newline="", encoding=encoding) as file:
+        lines = [line for line in (file.readline(LINE_CHARACTERS_MOST) for _ in range(LINES)) if line]
+    if any(len(line) == LINE_CHARACTERS_MOST for line in lines):
+        raise InvalidData(
+            f"{path}: found a line of {LINE_CHARACTERS_MOST:,} characters or more, expected rows of a table"
+        )
+    told = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
+    separators = told[1] if told else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
+    skipped = 1 if told else 0
+    tried = {separator: _rows(lines[skipped:], separator) for separator in separators}
+    separator = max(tried, key=lambda one: _consistency(tried[one]))
+    rows = tried[separator]
+    if not rows:
+        raise InvalidData(f"{path}: line 1: found '', expected the columns' names, each once")
+    _refuse_quoted_lines(path, rows)
+    titles = _titles(rows)
+    line, header = rows[titles]
+    return Dialect(
+        encoding=encoding,
+        separator=separator,
+        header=tuple(map(composed, header)),
+        lines=line + skipped,
+        titles=titles,
+    )
+
+
+def _encoding(path: Path) -> str:
+    with path.open("rb") as file:
+        start = file.read(256)
+    for begin, told in _OTHER_KINDS.items():
+        if start.startswith(begin) or start.lstrip().lower().startswith(begin):
+            raise InvalidData(f"{path}: not a csv but {told}")
+    return encoding_of(path, start)
+
+
+Row = tuple[int, list[str]]
+"""The number of its last line, and its fields without surrounding spaces."""
+
+
+def rows_of(lines: Iterable[str], separator: str, *, strict: bool = False, quoted: bool = True) -> Any:
+    """A reader of :mod:`csv`. It refuses cells of 131,072 characters by default, also in columns that nobody reads."""
+    csv.field_size_limit(LINE_CHARACTERS_MOST)
+    return csv.reader(
+        lines,
+        delimiter=separator,
+        skipinitialspace=True,
+        strict=strict,
+        quoting=csv.QUOTE_MINIMAL if quoted else csv.QUOTE_NONE,
+    )
+
+
+def quotes_are_text(path: Path, dialect: Dialect) -> bool:
+    """Whether a file does not use quotation marks: without them, every line is a complete row."""
+    if not dialect.quoted or dialect.separator not in UNQUOTED or len(dialect.header) == 1:
+        return False
+    with path.open(newline="", encoding=dialect.encoding) as file:
+        *_, header = islice(file, dialect.lines)
+        separators = len(dialect.header) - 1
+        return '"' not in header and all(line.count(dialect.separator) == separators for line in file if line.strip())
+
+
+def _rows(lines: Sequence[str], separator: str) -> list[Row]:
+    reader = rows_of(lines, separator)
+    found: list[Row] = []
+    try:
+        for row in reader:
+            cells = [cell.strip() for cell in row]
+            if any(cells):
+                found.append((reader.line_num, cells))
+    except csv.Error:
+        pass  # Whoever reads the complete file reports it with its line.
+    return found
+
+
+def _consistency(rows: Sequence[Row]) -> float:
+    """The share of rows that have the most frequent number of fields; 0 if that is a single field."""
+    if not rows:
+        return 0.0
+    fields, count = Counter(len(cells) for _, cells in rows).most_common(1)[0]
+    return count / len(rows) if fields > 1 else 0.0
+
+
+def _refuse_quoted_lines(path: Path, rows: Sequence[Row]) -> None:
+    """Some programs put quotes around each line, which would make one column of all."""
+    if len(rows) < 2 or any(len(cells) > 1 for _, cells in rows):
+        return
+    for separator in SEPARATORS:
+        if len(counts := {cells[0].count(separator) for _, cells in rows}) == 1 and counts != {0}:
+            line, cells = rows[0]
+            raise InvalidData(
+                f"{path}: line {line}: found {cells[0]!r} in quotes, like every line: remove the quotes around the lines"
+            )
+
+
+def _titles(rows: Sequence[Row]) -> int:
+    """The number of rows above the header. They have fewer fields with text than the header, which has no numbers."""
+    width = Counter(len(cells) for _, cells in rows).most_common(1)[0][0]
+    most = 0
+    for number, (_, cells) in enumerate(rows[:TITLES_MOST]):
+        names = list(filter(None, cells))
+        if (
+            len(cells) == width
+            and len(names) > max(1, most)
+            and len(set(names)) == len(names)
+            and not any(map(is_number, names))
+        ):
+            return number
+        most = max(most, len(names))
+        if number == 0 and len(names) == width:
+            return 0
+    return 0
+
+
+def is_number(text: str) -> bool:
+    try:
+        float(text)
+    except ValueError:
+        return False
+    return True

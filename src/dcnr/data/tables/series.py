@@ -1,0 +1,237 @@
+"""Columns as they are read from a file, before the files of a dataset are joined, and the options for reading them."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dcnr.errors import InvalidData, UsageError
+from dcnr.model.types import nearest
+from dcnr.session.columns import RANGE, spelled
+from dcnr.session.dataset import listed
+
+Arrays = dict[str, NDArray[np.generic]]
+_Value = TypeVar("_Value")
+
+DTYPES = ("float32", "float64", "int64")
+"""Dtypes of a dataset, which a caller may request for a column."""
+MISSING = ("refuse", "drop", "zero")
+"""What to do with missing values: refuse the file, leave out the row, or put 0 in their place."""
+MISSING_TEXTS = frozenset(
+    (
+        *("", "nan", "-nan", "na", "n/a", "<na>", "null", "none", "?", "\\n"),
+        # Errors of formulas in spreadsheets, in English and German.
+        *(
+            "#n/a",
+            "#na",
+            "#nv",
+            "#div/0!",
+            "#value!",
+            "#wert!",
+            "#ref!",
+            "#bezug!",
+            "#num!",
+            "#zahl!",
+            "#name?",
+            "#null!",
+        ),
+    )
+)
+"""How programs write a missing value, in lower case."""
+INDEX = re.compile(r"Unnamed: 0(?:\.[0-9]+)*|__index_level_[0-9]+__")
+"""Names that pandas gives to the index of a table."""
+_WHOLE = re.compile(r"-?[0-9]{1,18}")
+_WHOLE_AS_REAL = re.compile(r"(-?[0-9]{1,18})(?:\.0)?")
+SHOWN_LABELS = 8
+"""Number of classes that are listed when a dataset is added."""
+DROP_REMEDY = "`dcnr data add --missing drop` leaves out rows with missing values"
+MISSING_REMEDY = f"{DROP_REMEDY}, `--missing zero` puts 0 in their place, `--without` leaves out a column"
+
+
+def composed(text: str) -> str:
+    """The composed spelling (NFC) of a name or label. Programs write the same letters in two ways."""
+    return text if text.isascii() else unicodedata.normalize("NFC", text)
+
+
+def spelled_part(part: str, names: Collection[str]) -> str:
+    """The name of a column, or a range of columns, as ``names`` spell it (:func:`~dcnr.session.columns.spelled`)."""
+    whole = spelled(part, names)
+    return whole if whole in names else RANGE.join(spelled(end, names) for end in part.split(RANGE))
+
+
+def spelled_keys(by_column: Mapping[str, _Value], names: Collection[str]) -> dict[str, _Value]:
+    """A mapping with its keys as ``names`` spell them. Of two keys that mean one column, the exact one wins."""
+    exact = {name: value for name, value in by_column.items() if name in names}
+    return {spelled(name, names): value for name, value in by_column.items()} | exact
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableOptions:
+    """How tables are read. Names are those of the dataset's columns: ``x``, not ``x.0``."""
+
+    dtypes: Mapping[str, str] = field(default_factory=dict)
+    """Columns to convert."""
+    classes: tuple[str, ...] = ()
+    """Columns whose values are labels, which are numbered in sorted order."""
+    missing: str = "refuse"
+    only: tuple[str, ...] = ()
+    """The columns to read; empty = all."""
+    without: tuple[str, ...] = ()
+    """Columns that are left out."""
+    columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Columns that are made of others, see :mod:`dcnr.data.tables.combined`."""
+    named: tuple[str, ...] = ()
+    """Columns that a network reads under their own names. They are no index, and no range includes them."""
+    labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Labels that have numbers already, by column. Text in such a column is read as classes, and so are numbers if they are labels."""
+    decimal: str = ""
+    """The decimal mark of csv files, if other files of the dataset show it."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "dtypes", {composed(name): dtype for name, dtype in self.dtypes.items()})
+        made = {composed(name): tuple(map(composed, parts)) for name, parts in self.columns.items()}
+        object.__setattr__(self, "columns", made)
+        if empty := [name for name, parts in made.items() if not all(parts) or not parts]:
+            raise UsageError(f"column {empty[0]!r}: expected the names of the columns of which it is made")
+        for key in ("classes", "only", "without", "named"):
+            object.__setattr__(self, key, tuple(map(composed, getattr(self, key))))
+        for name, dtype in self.dtypes.items():
+            if dtype not in DTYPES:
+                raise UsageError(f"dtype of column {name!r}: found {dtype!r}, expected {nearest(dtype, DTYPES)}")
+            if name in self.classes:
+                raise UsageError(f"column {name!r}: classes are int64: remove its dtype")
+        if self.missing not in MISSING:
+            raise UsageError(f"missing values: found {self.missing!r}, expected {', '.join(MISSING)}")
+        if both := [name for name in self.only if name in self.without]:
+            raise UsageError(f"column {both[0]!r} is both selected and left out")
+        if unread := [n for n in (*self.dtypes, *self.classes) if n not in self.columns and not self.reads(n)]:
+            raise UsageError(f"column {unread[0]!r} has a dtype or classes, but is left out")
+
+    def spelled_as(self, names: Collection[str]) -> TableOptions:
+        """The same options with the names of columns as a file spells them, so that ``species`` finds ``SPECIES``."""
+        with_made = dict.fromkeys((*names, *self.columns))
+        return replace(
+            self,
+            dtypes=spelled_keys(self.dtypes, with_made),
+            classes=tuple(spelled(name, names) for name in self.classes),
+            only=tuple(spelled(name, names) for name in self.only),
+            without=tuple(spelled(name, names) for name in self.without),
+            columns={name: tuple(spelled_part(part, names) for part in parts) for name, parts in self.columns.items()},
+            named=tuple(spelled(name, with_made) for name in self.named),
+            labels=spelled_keys(self.labels, names),
+        )
+
+    @property
+    def alone(self) -> tuple[str, ...]:
+        """Those of ``named`` that are columns of the file."""
+        return tuple(name for name in self.named if name not in self.columns)
+
+    def has_numbers_as_labels(self, name: str) -> bool:
+        """Whether labels that are known of a column are numbers, but not those of their classes."""
+        labels = self.labels.get(name, ())
+        return any(map(_WHOLE.fullmatch, labels)) and tuple(labels) != tuple(map(str, range(len(labels))))
+
+    def reads(self, name: str) -> bool:
+        return name not in self.without and (not self.only or name in self.only) and not self.is_index(name)
+
+    def is_index(self, name: str) -> bool:
+        """Whether a column is left out because it is an index of pandas that nobody asks for."""
+        return bool(INDEX.fullmatch(name)) and name not in (*self.only, *self.classes, *self.dtypes, *self.named)
+
+    def check_names(self, found: Iterable[str]) -> None:
+        """Raises :class:`UsageError` for an option about a column that does not exist."""
+        names = tuple(found)
+        for what, given in (
+            ("dtype of", [name for name in self.dtypes if name not in self.columns]),
+            ("classes of", self.classes),
+            ("--only:", self.only),
+            ("--without:", self.without),
+        ):
+            if unknown := [name for name in given if name not in names]:
+                expected = nearest(unknown[0], names, f"one of {listed(names)}")
+                raise UsageError(f"{what} column {unknown[0]!r}: unknown column, expected {expected}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Series:
+    """One column. ``missing``: in which rows values are missing, which are 0 in ``values``; ``None`` = in none.
+
+    ``labels``: of a column of classes, whose ``values`` are positions in it.
+    """
+
+    values: NDArray[np.generic]
+    missing: NDArray[np.bool_] | None = None
+    labels: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """What one file contains."""
+
+    series: dict[str, Series]
+    names: tuple[str, ...]
+    """All columns, also those that are not read."""
+    text: dict[str, str] = field(default_factory=dict)
+    """Columns that are left out because they contain text, each with a value."""
+    notes: tuple[str, ...] = ()
+    """How the file was understood, in words for the user."""
+    decimal: str = ""
+    """The decimal mark of a csv, if its numbers show it."""
+    unclear_mark: str = ""
+    """The mark in numbers of a csv that may all be whole ones with separators of thousands."""
+
+
+def index_notes(names: Iterable[str], options: TableOptions) -> list[str]:
+    """Tells which columns are left out because they are an index."""
+    found = [name for name in names if options.is_index(name) and name not in options.without]
+    return [f"the index {listed(found)} is left out"] if found else []
+
+
+def missing_label(found: str, place: str = "") -> str:
+    """A message for a missing label, without the column. ``place``: in which row it is."""
+    other = f", and if {found!r} is a label, write it in another way" if found else ""
+    return f"found {found!r}{place}, expected a label: {DROP_REMEDY}{other}"
+
+
+def labelled(where: str, values: NDArray[Any], missing: str) -> Series:
+    """A column of classes from an array of text, whole numbers or booleans.
+
+    Raises :class:`InvalidData` for another one, and for a missing label unless ``missing`` is ``drop``.
+    """
+    if values.ndim != 1 or values.dtype.kind not in "iubU":
+        raise InvalidData(f"{where}: found {values.dtype} {list(values.shape[1:])}, expected one label per row")
+    if values.dtype.kind == "U":
+        values = np.char.strip(values)
+    labels, codes = np.unique(values, return_inverse=True)
+    found = numbered(codes, tuple(map(str, labels)))
+    if found.missing is not None and missing != "drop":
+        row = int(found.missing.argmax())
+        raise InvalidData(f"{where}: {missing_label(str(values[row]), f' in row {row + 1}')}")
+    return found
+
+
+def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
+    """A column of classes. ``codes`` are positions in ``labels``; the result has the labels in order, as numbers if all are
+    whole numbers, else as text. Spellings of missing values are no labels.
+
+    pandas writes the labels 1 and 2 as 1.0 and 2.0 if one was missing, so these are the same."""
+    written = [found[1] if (found := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
+    order = sorted({label for label in written if label.lower() not in MISSING_TEXTS})
+    if all(map(_WHOLE.fullmatch, order)):
+        order.sort(key=int)
+    number = {label: position for position, label in enumerate(order)}
+    values = np.array([number.get(label, -1) for label in written], dtype=np.int64)[codes]
+    missing = values < 0
+    return Series(values=np.where(missing, 0, values), missing=missing if missing.any() else None, labels=tuple(order))
+
+
+def shown_labels(labels: Sequence[str]) -> str:
+    """The numbers of classes with their labels, for the user."""
+    shown = ", ".join(f"{number} {label}" for number, label in enumerate(labels[:SHOWN_LABELS]))
+    return f"{shown}, ... ({len(labels):,} in all)" if len(labels) > SHOWN_LABELS else shown

@@ -1,0 +1,22 @@
+"""Text in files, and the datasets made of it: tokens, whose documents are separated by an end-of-text token.
+
+Decoding gives exactly the same text, unless the caller accepts a tokenizer that changes it.
+"""
+
+from dcnr.data.text.documents import has_text
+from dcnr.data.text.files import data_files, default_name, python_corpus
+from dcnr.data.text.prepare import check_options, prepare_text
+from dcnr.data.text.tokenizer import Tokenizer, byte_tokenizer, load_tokenizer, train_tokenizer
+
+__all__ = [
+    "Tokenizer",
+    "byte_tokenizer",
+    "check_options",
+    "data_files",
+    "default_name",
+    "has_text",
+    "load_tokenizer",
+    "prepare_text",
+    "python_corpus",
+    "train_tokenizer",
+]

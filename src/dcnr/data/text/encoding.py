@@ -1,0 +1,138 @@
+"""Encodes documents on all cores, or on a cluster, with the tokens that the ``tokenizers`` library gives for each whole document."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from itertools import chain
+
+import numpy as np
+
+from dcnr.data.text.documents import PIECE_CHARACTERS, Piece
+from dcnr.data.text.tokenizer import Tokenizer, Tokens, Unsuitable
+from dcnr.data.text.workers import workers
+
+PART_CHARACTERS_MOST = 4 * PIECE_CHARACTERS
+"""A part of a document that cannot be cut without a change of tokens, such as a long run without spaces, is cut here."""
+SEARCHED_CHARACTERS = 4096
+"""A place to cut is searched for in this much text at the end of a part."""
+SEEN_CHARACTERS = 128
+"""Text on each side of a cut that must have the same tokens with and without it."""
+CUTS_TRIED = 16
+_CUTS = re.compile(r"(?<=[^\W\d_])(?=\s)|(?<=\S\n)(?=\S)|(?<=[^\w\s])(?=[^\W\d_])")
+"""After a word, at the beginning of a line, and between punctuation and a word."""
+
+Part = tuple[str, bool, bool]
+"""Text, whether it begins its document, and whether it ends it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """``tokens``: of one or several parts. ``documents``: for each of them, its number of tokens and whether it ends its
+    document. ``text_bytes``: of all parts. ``changed``: parts whose tokens do not give exactly the same text."""
+
+    tokens: Tokens
+    parts: list[tuple[int, bool]]
+    text_bytes: int
+    changed: int
+
+
+def encode(pieces: Iterable[Piece], tokenizer: Tokenizer, lossy: bool, scheduler: str = "") -> Iterator[Encoded]:
+    """The tokens of a corpus in its order. ``scheduler``: see :func:`~dcnr.data.text.workers.workers`.
+
+    Raises :class:`Unsuitable` if decoding them does not give exactly the same text, unless ``lossy``.
+    """
+    with workers(tokenizer, scheduler) as found:
+        # Each thread has one batch that it works on, and one that waits.
+        running: deque[Future[Encoded]] = deque()
+        try:
+            for batch in _batches(_parts(pieces, tokenizer)):
+                running.append(found.executor.submit(_encode, batch, found.tokenizer, lossy))
+                if len(running) > 2 * found.threads:
+                    yield running.popleft().result()
+            while running:
+                yield running.popleft().result()
+        finally:
+            for future in running:
+                future.cancel()
+
+
+def _batches(parts: Iterable[Part]) -> Iterator[list[Part]]:
+    """Lists of parts with about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes of memory per token."""
+    batch: list[Part] = []
+    size = 0
+    for part in parts:
+        batch.append(part)
+        size += len(part[0])
+        if size >= PIECE_CHARACTERS:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _parts(pieces: Iterable[Piece], tokenizer: Tokenizer) -> Iterator[Part]:
+    """Divide long documents where that does not change their tokens."""
+    text = ""
+    begins = True
+    for piece, last in pieces:
+        text += piece
+        if last:
+            yield text, begins, True
+            text, begins = "", True
+            continue
+        place = _place(text, tokenizer)
+        if not place and len(text) >= PART_CHARACTERS_MOST:
+            place = len(text)
+        if place:
+            yield text[:place], begins, False
+            text, begins = text[place:], False
+
+
+def _place(text: str, tokenizer: Tokenizer) -> int:
+    """The last place at which ``text`` can be cut, or 0."""
+    if tokenizer.is_bytes:
+        return len(text)
+    end = len(text) - SEEN_CHARACTERS
+    places = [match.start() for match in _CUTS.finditer(text, max(1, end - SEARCHED_CHARACTERS), max(1, end))]
+    for place in reversed(places[-CUTS_TRIED:]):
+        if tokenizer.may_cut(text[max(0, place - SEEN_CHARACTERS) : place], text[place : place + SEEN_CHARACTERS]):
+            return place
+    return 0
+
+
+def _encode(batch: list[Part], tokenizer: Tokenizer, lossy: bool) -> Encoded:
+    text_bytes = changed = 0
+    if tokenizer.is_bytes:
+        # Without merges, do not use the library, which needs 100 bytes per token.
+        data = [text.encode() for text, _, _ in batch]
+        tokens = np.frombuffer(b"".join(data), dtype=np.uint8).astype(tokenizer.dtype)
+        parts = [(len(one), ends) for one, (_, _, ends) in zip(data, batch, strict=True)]
+        return Encoded(tokens, parts, len(tokens), 0)
+    ids = tokenizer.encode_parts([(text, begins) for text, begins, _ in batch])
+    for found, (text, begins, _) in zip(ids, batch, strict=True):
+        expected = text.encode()
+        text_bytes += len(expected)
+        # A tokenizer file can change text in many ways that its settings do not show, so decode and compare.
+        if not tokenizer.exact and (given := tokenizer.raw(found, begins)) != expected:
+            if tokenizer.raw(found, begins=False) == expected:
+                continue  # SentencePiece puts no space before a document that begins with one.
+            if not lossy:
+                raise Unsuitable(_inexact(given.decode("utf-8", "replace"), text, tokenizer.normalizer))
+            changed += 1
+    parts = [(len(found), ends) for found, (_, _, ends) in zip(ids, batch, strict=True)]
+    count = sum(size for size, _ in parts)
+    return Encoded(np.fromiter(chain.from_iterable(ids), tokenizer.dtype, count), parts, text_bytes, changed)
+
+
+def _inexact(found: str, expected: str, normalizer: str) -> str:
+    pairs = enumerate(zip(found, expected, strict=False))
+    start = next((n for n, (one, other) in pairs if one != other), min(len(found), len(expected)))
+    normalized = f" (its normalizer is {normalizer})" if normalizer else ""
+    return (
+        f"does not preserve text{normalized}: found {found[start : start + 20]!r}, expected "
+        f"{expected[start : start + 20]!r}; --lossy accepts that"
+    )

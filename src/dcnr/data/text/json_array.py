@@ -1,0 +1,102 @@
+"""Reads the elements of a JSON array as a stream, so that memory does not depend on the size of its file."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from dcnr.errors import InvalidData
+from dcnr.model.invisible import name_at
+
+BEGINNING = re.compile(r"[ \t\r\n]*\[")
+"""Matches the beginning of a JSON array."""
+_SPACE = re.compile(r"[ \t\r\n]*")
+_TOKEN_CHARACTERS_MOST = 16
+"""A syntax error this near to the end of what was read may be a token that continues, such as an escaped surrogate pair."""
+_DECODER = json.JSONDecoder()
+
+
+def elements(path: Path, texts: Iterator[str], element_bytes_most: int) -> Iterator[tuple[int, object]]:
+    """Each element with the line in which it begins. ``texts``: the file in parts, which matches :data:`BEGINNING`.
+
+    Further arrays may follow, as in files that were concatenated. Raises :class:`InvalidData`.
+    """
+    stream = _Stream(path, texts, element_bytes_most)
+    while stream.peek():
+        stream.take("[", "the end of the file after the JSON array")
+        while stream.peek() != "]":
+            yield stream.line, stream.value()
+            if stream.peek() != "]":
+                stream.take(",", "',' or ']' after a record of the JSON array")
+        stream.take("]", "']'")
+
+
+class _Stream:
+    """The unread part of a text, of which only the beginning is in memory."""
+
+    def __init__(self, path: Path, texts: Iterator[str], bytes_most: int) -> None:
+        self._path = path
+        self._texts = texts
+        self._bytes_most = bytes_most
+        self._text = ""
+        self._position = 0
+        self.line = 1
+
+    def peek(self) -> str:
+        """Skip whitespace, and return the next character; '' = the file has ended."""
+        while True:
+            space = _SPACE.match(self._text, self._position)
+            assert space is not None
+            self._advance(space.end())
+            if self._position < len(self._text) or not self._read_more():
+                return self._text[self._position : self._position + 1]
+
+    def take(self, character: str, expected: str) -> None:
+        """Pass this character. ``expected`` describes it in the error if there is another one."""
+        if (found := self.peek()) != character:
+            shown = name_at(found, 0) or (repr(found) if found else "the end of the file")
+            raise InvalidData(f"{self._path}: line {self.line}: found {shown}, expected {expected}")
+        self._advance(self._position + 1)
+
+    def value(self) -> object:
+        """Pass the JSON value that begins here."""
+        while True:
+            try:
+                found, end = _DECODER.raw_decode(self._text, self._position)
+            except json.JSONDecodeError as error:
+                cut = error.msg.startswith("Unterminated") or len(self._text) - error.pos < _TOKEN_CHARACTERS_MOST
+                if cut and self._read_more():
+                    continue
+                self._advance(error.pos)
+                shown = name_at(self._text, error.pos) or f"invalid JSON ({error.msg.removesuffix(' at')})"
+                raise InvalidData(
+                    f"{self._path}: line {self.line}: found {shown}, expected a complete record of the JSON array"
+                ) from error
+            except (ValueError, RecursionError) as error:
+                raise InvalidData(f"{self._path}: line {self.line}: the record cannot be read: {error}") from error
+            self._advance(end)
+            return found
+
+    def _advance(self, position: int) -> None:
+        self.line += self._text.count("\n", self._position, position)
+        self._position = position
+
+    def _read_more(self) -> bool:
+        """At least double the unread part, so that a long value is parsed only a few times. ``False`` = the file has ended."""
+        text = self._text[self._position :]
+        before = len(text)
+        for more in self._texts:
+            if sys.getsizeof(text) > self._bytes_most:
+                raise InvalidData(
+                    f"{self._path}: line {self.line}: found a record of {len(text):,} characters or more: divide it"
+                )
+            text += more
+            if len(text) > 2 * before:
+                break
+        if len(text) == before:
+            return False
+        self._text, self._position = text, 0
+        return True

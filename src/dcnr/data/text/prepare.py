@@ -1,0 +1,295 @@
+"""Prepares text: reads it twice, trains or loads a tokenizer, and writes the tokens of both splits."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import tempfile
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dcnr.config import LIMITS
+from dcnr.data.text.dividing import Division, Survey, survey
+from dcnr.data.text.documents import Corpus, Piece, Unreadable
+from dcnr.data.text.encoding import encode
+from dcnr.data.text.files import data_files, default_name
+from dcnr.data.text.tokenizer import (
+    BYTE_TOKENS,
+    Tokenizer,
+    Unsuitable,
+    byte_tokenizer,
+    load_tokenizer,
+    train_tokenizer,
+)
+from dcnr.data.text.unreadable import all_unreadable, readable
+from dcnr.data.text.writing import SHARD_TOKENS, StoredObjects, TokenFile
+from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
+from dcnr.errors import InvalidData, UsageError
+from dcnr.ids import Sha256
+from dcnr.inference.special_tokens import document_separator
+from dcnr.session.dataset import Column, Manifest, Split, TokenizerRef, tokenizer_key
+
+TRAINING_BYTES = 2_000_000
+TRAINING_BYTES_PER_TOKEN = 500
+"""The tokenizer is trained on the larger of these two amounts. More text changes few merges."""
+TRAINING_BYTES_MOST = 32_000_000
+"""But never on more: the sample is in memory."""
+VALIDATION_TOKENS_MIN = 128
+"""Least part of a single document that is held out, unless it is more than a quarter. Shorter documents than two of these
+are all training data."""
+TOKENS_MOST = LIMITS.control_bytes // 100 * SHARD_TOKENS
+"""The manifest takes 100 bytes for a shard, and must fit into one message."""
+BYTES_PER_TOKEN = 4
+"""Estimate of the text that one token of a BPE stands for."""
+
+Progress = Callable[[str, int, int], None]
+"""Called with what is being done, the bytes that are done, and all bytes (0 = not known). It may raise to stop the work."""
+
+
+def prepare_text(
+    paths: str | Path | Sequence[str | Path],
+    *,
+    tokenizer: str = "bpe:1024",
+    tokenizer_data: bytes = b"",
+    generation: Mapping[str, Any] | None = None,
+    name: str = "",
+    split: float = VALIDATION_SPLIT,
+    context: int = 1,
+    invalid_utf8: str = "refuse",
+    files: Sequence[Path] | None = None,
+    text_field: str = "",
+    lossy: bool = False,
+    skip_unreadable: bool = False,
+    others: Sequence[Path] = (),
+    dask: str = "",
+    progress: Progress | None = None,
+) -> PreparedDataset:
+    """Read, tokenize and split text. ``paths`` are files, folders (with all files below) or globs; ``files`` are the
+    files that they match, if known.
+
+    ``tokenizer``: ``bpe:N``, ``bytes`` or the path of a ``tokenizer.json``; it only describes ``tokenizer_data``, the content of
+    such a file, if that is given. ``generation``: of the release with that tokenizer. ``split``: share of held-out text.
+    ``context``: tokens per row; text that is too short for one row is refused. ``invalid_utf8``: ``refuse`` invalid UTF-8,
+    or ``replace`` each invalid sequence by U+FFFD. ``text_field``: the field of JSON Lines and parquet files with the text,
+    by default ``text``. ``lossy``: accept a tokenizer file that does not reproduce the text exactly.
+    ``skip_unreadable``: leave out files that are not text, or damaged. Without it, the error names all of them, also those among
+    ``others``, which the caller reads later.
+    ``dask``: the address of a Dask scheduler whose workers encode the text; the dataset is the same.
+
+    Raises :class:`InvalidData` with the file's name and the reason, and :class:`UsageError` for invalid options.
+    """
+    check_split(split)
+    _check_treatment(invalid_utf8)
+    given = [paths] if isinstance(paths, str | Path) else list(paths)
+    files = data_files(given) if files is None else files
+    described = str(given[0]) if len(given) == 1 else f"{len(files)} files"
+    tell = progress or _silent
+    vocab = 0 if tokenizer_data else _trained_size(tokenizer)
+    encoder = load_tokenizer(tokenizer_data) if tokenizer_data else None if vocab else _given(tokenizer)
+    corpus, left_out = Corpus(files, text_field, invalid_utf8), ""
+    if skip_unreadable:
+        corpus, left_out = readable(corpus, lambda done: tell("checking the files", done, 0))
+    stored_bytes = sum(path.stat().st_size for path in corpus.files)
+    _check_size(described, stored_bytes, encoder)
+    sample_bytes = min(max(TRAINING_BYTES, TRAINING_BYTES_PER_TOKEN * vocab), TRAINING_BYTES_MOST) if vocab else 0
+    try:
+        found = survey(corpus.pieces(), sample_bytes, lambda: tell("reading", corpus.read_bytes, stored_bytes))
+    except Unreadable as error:
+        raise all_unreadable(error, corpus, others, lambda done: tell("checking the other files", done, 0)) from error
+    if not found.documents:
+        raise InvalidData(f"{described}: found no text: every document is empty")
+    _check_size(described, found.text_bytes, encoder)
+    replaced = corpus.replaced
+    if encoder is None:
+        tell("training the tokenizer", 0, 0)
+        encoder = train_tokenizer(_stoppable(found.sample, tell), vocab)
+    found.sample.clear()
+    column = Column(name="tokens", dtype=encoder.dtype, shape=())
+    sides = TokenFile(column), TokenFile(column)
+    division = found.divide(split)
+    separator = document_separator(generation or {}, encoder.added, encoder.separator)
+    try:
+        changed = _write(corpus, found, division, encoder, separator, lossy, dask, sides, tell)
+    except Unsuitable as error:
+        raise InvalidData(f"tokenizer {tokenizer}: {error}") from error
+    train, validation = sides
+    tokens = train.count + validation.count
+    if tokens < context + 1:
+        raise InvalidData(
+            f"{described}: too short: found {tokens} tokens, expected at least one row of {context} tokens and the target after it"
+        )
+    objects = StoredObjects()
+    if found.documents == 1:
+        # The end of a single document is held out.
+        least = min(VALIDATION_TOKENS_MIN, tokens // 4)
+        held = max(round(tokens * split), least) if split and tokens >= 2 * VALIDATION_TOKENS_MIN else 0
+        counts = tokens - held, held
+        shards = objects.add_shards(train, 0, counts[0]), objects.add_shards(train, counts[0], tokens)
+    else:
+        counts = train.count, validation.count
+        shards = objects.add_shards(train, 0, train.count), objects.add_shards(validation, 0, validation.count)
+    if counts[0] < context + 1:
+        raise InvalidData(
+            f"{described}: too short: {counts[0]} of {tokens} tokens are left for training at split {split}, "
+            f"and one row needs {context + 1}"
+        )
+    # Another version of the library may write the same tokenizer in another way.
+    data = tokenizer_data or encoder.to_json()
+    reference = TokenizerRef(
+        kind=tokenizer if tokenizer == "bytes" or vocab else "file",
+        sha256=Sha256(hashlib.sha256(data).hexdigest()),
+        vocab=encoder.vocab,
+    )
+    objects.add(tokenizer_key(reference.sha256), data)
+    splits = [Split(count=count, shards=(side,)) for count, side in zip(counts, shards, strict=True)]
+    manifest = Manifest(
+        name=name or default_name(given[0]),
+        kind="text",
+        stored=(column,),
+        train=splits[0],
+        validation=splits[1],
+        tokenizer=reference,
+        text_sha256=found.sha256,
+        source_bytes=found.text_bytes,
+        replaced=replaced,
+    )
+    understood = {
+        "kind": corpus.kind,
+        "documents": f"{found.documents:,}, {found.text_bytes:,} bytes",
+        "tokens": f"{tokens:,}",
+        "tokenizer": f"{tokenizer}, {encoder.vocab:,} tokens",
+        "split": f"{counts[0]:,} tokens for training, {counts[1]:,} for validation"
+        + (", the end of the largest document" if division.cut >= 0 else ""),
+    }
+    if left_out:
+        understood["left out"] = left_out
+    if changed:
+        understood["lossy"] = f"{changed:,} parts of documents differ from their text"
+    if corpus.looks_like:
+        understood["looks like"] = corpus.looks_like
+    understood["begins with"] = repr(found.beginning)
+    return PreparedDataset(id=manifest.id, manifest=manifest.to_bytes(), objects=objects, understood=understood)
+
+
+def _silent(_doing: str, _done: int, _all: int) -> None:
+    pass
+
+
+def _stoppable(sample: Iterable[str], tell: Progress) -> Iterator[str]:
+    for text in sample:
+        tell("training the tokenizer", 0, 0)
+        yield text
+
+
+def check_options(tokenizer: str, invalid_utf8: str) -> None:
+    """Raises the errors of :func:`prepare_text` about these options, without any text."""
+    _check_treatment(invalid_utf8)
+    if not _trained_size(tokenizer):
+        _given(tokenizer)
+
+
+def _check_treatment(invalid_utf8: str) -> None:
+    if invalid_utf8 not in ("refuse", "replace"):
+        raise UsageError(f"invalid UTF-8: found {invalid_utf8!r}, expected refuse or replace")
+
+
+def _trained_size(kind: str) -> int:
+    """The size of the vocabulary of a tokenizer that is trained on the text; 0 for other ones."""
+    if not kind.startswith("bpe:"):
+        return 0
+    size = kind.removeprefix("bpe:")
+    if not (size.isascii() and size.isdigit() and BYTE_TOKENS <= int(size) <= 1 << 20):
+        raise UsageError(
+            f"tokenizer {kind}: found {size!r}, expected a number of tokens from {BYTE_TOKENS} (one for each byte) to {1 << 20}"
+        )
+    return int(size)
+
+
+def _given(kind: str) -> Tokenizer:
+    if kind == "bytes":
+        return byte_tokenizer()
+    try:
+        return load_tokenizer(Path(os.path.expanduser(kind)).read_bytes())
+    except OSError as error:
+        raise UsageError(
+            f"tokenizer {kind}: neither bpe:N nor bytes nor a readable tokenizer.json: {error.strerror or error}"
+        ) from error
+    except InvalidData as error:
+        raise InvalidData(f"tokenizer {kind}: {error}") from error
+
+
+def _check_size(described: str, size: int, encoder: Tokenizer | None) -> None:
+    """Raises :class:`InvalidData` if ``size`` bytes of text are too many for a dataset, or for the temporary files."""
+    tokens = size if encoder is not None and encoder.is_bytes else size // BYTES_PER_TOKEN
+    if tokens > TOKENS_MOST:
+        raise InvalidData(
+            f"{described}: {size / 1e9:,.0f} GB of text are about {tokens / 1e9:,.0f} billion tokens, and a dataset has at "
+            f"most {TOKENS_MOST / 1e9:,.0f} billion: add it in parts"
+        )
+    needed = tokens * (2 if encoder is None or encoder.dtype == "uint16" else 4)
+    folder = tempfile.gettempdir()
+    if needed > (free := shutil.disk_usage(folder).free):
+        raise InvalidData(
+            f"{described}: its tokens need about {needed / 1e9:,.1f} GB in {folder}, which has {free / 1e9:,.1f} GB free: "
+            "make space there, or name another folder with the environment variable TMPDIR"
+        )
+
+
+def _write(
+    corpus: Corpus,
+    found: Survey,
+    division: Division,
+    encoder: Tokenizer,
+    separator: int | None,
+    lossy: bool,
+    dask: str,
+    sides: tuple[TokenFile, TokenFile],
+    tell: Progress,
+) -> int:
+    """Write the tokens of each document to its side, after the tokenizer's BOS, and with ``separator`` between documents.
+
+    Returns the number of parts that the tokenizer changed.
+    """
+    if separator is None and found.documents > 1:
+        raise Unsuitable(
+            "has no token for the end of a text, nor one for the byte 0xFF, to put between documents: use another one"
+        )
+    between, prefix = np.array([separator or 0], dtype=encoder.dtype), np.array(encoder.prefix, dtype=encoder.dtype)
+    coming: deque[int] = deque()
+    """The sides of the next documents."""
+
+    def noted(pieces: Iterable[Piece]) -> Iterator[Piece]:
+        begins = True
+        for (text, last), side in division.apply(pieces):
+            if begins:
+                coming.append(side)
+            begins = last
+            yield text, last
+
+    begins = True
+    changed = done = documents = 0
+    side = sides[0]
+    for encoded in encode(noted(corpus.pieces()), encoder, lossy, dask):
+        start = 0
+        for size, ends in encoded.parts:
+            if begins:
+                side = sides[coming.popleft()]
+                # The end that was cut off is not another document.
+                documents += division.cut < 0 or side is sides[0]
+                if side.count:
+                    side.write(between)
+                side.write(prefix)
+            side.write(encoded.tokens[start : start + size])
+            start += size
+            begins = ends
+        changed += encoded.changed
+        done += encoded.text_bytes
+        tell("tokenizing", done, found.text_bytes)
+    if (documents, done) != (found.documents, found.text_bytes):
+        raise InvalidData("the files changed while they were read: add them again")
+    return changed

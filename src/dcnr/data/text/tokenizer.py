@@ -1,0 +1,334 @@
+"""Tokenizers: trained byte-level BPE, single bytes, and files of the ``tokenizers`` library.
+
+A token of text stands for fixed bytes, so decoding is a table. In a document, the name of a special token such as ``<|endoftext|>`` is
+ordinary text; in a prompt it means the token, as in ``transformers``. One token ends a document (:attr:`Tokenizer.separator`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property, partial
+from itertools import takewhile
+from typing import Any
+
+import numpy as np
+import tokenizers
+from numpy.typing import NDArray
+from tokenizers import decoders, models, pre_tokenizers, trainers
+
+from dcnr.dataservice.file_kinds import POINTED, POINTER
+from dcnr.errors import InvalidData
+from dcnr.inference.special_tokens import default_separator, steps
+
+TRAINING_PIECE_CHARACTERS = 1 << 16
+WORD_CHARACTERS_MOST = 4096
+"""Longer runs without spaces are split for the tokenizer's training, but not for encoding."""
+TRAINING_DISTINCT_CHARACTERS = 2_000_000
+"""Training ends its reading after different words of this total length, because it needs up to 140 bytes of memory for each
+of their characters."""
+ALONE_CHARACTERS = 2048
+"""Longer texts are encoded one by one. The library divides a batch among its own threads, which compete with the callers'
+(measured: a third more time)."""
+BYTE_TOKENS = 256
+LONG_PROMPT_CHARACTERS = 1 << 16
+"""Longer prompts are encoded one after another, because each character takes 100 bytes of memory meanwhile. Shorter ones never wait
+for them."""
+_LONG_PROMPTS = ThreadPoolExecutor(1, thread_name_prefix="long prompts")
+_BREAK = "\ufdd0"
+"""A noncharacter that keeps a name from matching its special token, and that the prompt tokenizer then removes."""
+_ZERO_WIDTH_SPACE = "\u200b"
+_INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
+_BYTE = re.compile(r"<0x([0-9A-F]{2})>")
+
+
+class Unsuitable(InvalidData):
+    """A tokenizer cannot be used for a text."""
+
+
+Tokens = NDArray[np.unsignedinteger[Any]]
+"""Shape [tokens]."""
+
+
+def _byte_alphabet() -> dict[str, int]:
+    """The character for each byte in a byte-level vocabulary (GPT-2's table)."""
+    printable = [*range(0x21, 0x7F), *range(0xA1, 0xAD), *range(0xAE, 0x100)]
+    others = [byte for byte in range(256) if byte not in set(printable)]
+    table = {chr(byte): byte for byte in printable}
+    table.update({chr(256 + n): byte for n, byte in enumerate(others)})
+    return table
+
+
+class Tokenizer:
+    """Create one with :func:`load_tokenizer`, :func:`train_tokenizer` or :func:`byte_tokenizer`."""
+
+    def __init__(self, inner: tokenizers.Tokenizer, exact: bool = False) -> None:
+        """``exact``: it is known to reproduce every text, so that this need not be checked."""
+        inner.encode_special_tokens = True
+        inner.no_truncation()
+        inner.no_padding()
+        document = json.loads(inner.to_str())
+        self.exact = exact
+        self.normalizer = _names(document["normalizer"])
+        """Types of the steps that change text before it is encoded, separated by commas; '' = none."""
+        self._inner = inner
+        inside = _without_prefix(document)
+        self._inside = inner if inside == document else _from_document(inside)
+        """Encodes a part of a document that is not its beginning, where some tokenizers insert a space."""
+        added = inner.get_added_tokens_decoder()
+        self.added: Mapping[int, str] = {number: token.content for number, token in added.items()}
+        """Tokens that are matched before the text is split into words, with their names."""
+        self.special: Mapping[int, str] = {number: token.content for number, token in added.items() if token.special}
+        """The added tokens that are no text."""
+        decoding = {step["type"] for step in steps(document["decoder"])}
+        self._byte_fallback = "ByteFallback" in decoding
+        # SentencePiece writes spaces as U+2581 also in added tokens.
+        literal = self.special if self._byte_fallback or "Metaspace" in decoding else self.added
+        words = inner.get_vocab(with_added_tokens=False) | {name: number for number, name in self.added.items()}
+        self._bytes, self._drops_space = _table(words, document["decoder"], inner.decoder)
+        self._bytes |= {number: name.encode() for number, name in literal.items()}
+        self.longest = max(map(len, self._bytes.values()))
+        """Bytes of the longest token."""
+        self.vocab = max(self._bytes) + 1
+        """Size of the vocabulary: all tokens are smaller."""
+        self.is_bytes = self._bytes == {number: bytes([number]) for number in range(BYTE_TOKENS)}
+        """Whether every token is the byte with its number."""
+        self.separator = default_separator(document)
+        """The token between documents, unless a release names one. ``None`` if the vocabulary has none that could not also be text."""
+        marked = inner.post_process(tokenizers.Encoding(), add_special_tokens=True)
+        sample = (
+            inner.encode(self.decode([next((n for n in self._bytes if n not in self.added), 0)]))
+            if marked.ids
+            else marked
+        )
+        inserted = takewhile(lambda pair: pair[1] is None, zip(sample.ids, sample.sequence_ids, strict=True))
+        self.prefix = tuple(token for token, _ in inserted)
+        """The tokens that the tokenizer puts before a text, such as BOS."""
+
+    def encode(self, text: str) -> list[int]:
+        """Encode a whole document, without :attr:`prefix`."""
+        ids: list[int] = self._inner.encode(text, add_special_tokens=False).ids
+        return ids
+
+    def encode_prompt(self, text: str, *, begins: bool) -> list[int]:
+        """Encode a text in which the names of special tokens mean these tokens, as in what a chat template makes. ``begins``: with the tokens
+        that the tokenizer itself puts before a text."""
+        # Unlike ``encode``, this call releases the GIL.
+        ids: list[int] = self._prompts.encode_batch_fast([text], add_special_tokens=begins)[0].ids
+        return ids
+
+    async def tokenize(self, text: str, *, begins: bool) -> tuple[int, ...]:
+        """:meth:`encode_prompt` in a thread."""
+        executor = _LONG_PROMPTS if len(text) > LONG_PROMPT_CHARACTERS else None
+        encode = partial(self.encode_prompt, text, begins=begins)
+        return tuple(await asyncio.get_running_loop().run_in_executor(executor, encode))
+
+    def escape(self, text: str) -> str:
+        """Mark the names of special tokens in a user's text, so that :meth:`encode_prompt` encodes them as ordinary text."""
+        for number, name in self.special.items():
+            if len(name) > 1 and name in text:
+                # Where removing the mark would give the token after all, an invisible character has to stay.
+                stays = self.encode_prompt(broken := f"{name[0]}{_BREAK}{name[1:]}", begins=False).count(number)
+                text = text.replace(name, broken.replace(_BREAK, _ZERO_WIDTH_SPACE) if stays else broken)
+        return text
+
+    @cached_property
+    def _prompts(self) -> tokenizers.Tokenizer:
+        if not self.special:
+            return self._inner
+        document = json.loads(self._inner.to_str())
+        normalizers = steps(document["normalizer"])
+        if not normalizers:  # Then it makes no difference whether tokens are matched before normalization.
+            for token in document["added_tokens"]:
+                token["normalized"] &= not token["special"]
+        remove = {"type": "Replace", "pattern": {"String": _BREAK}, "content": ""}
+        inner = _from_document(document | {"normalizer": {"type": "Sequence", "normalizers": [remove, *normalizers]}})
+        inner.encode_special_tokens = False
+        return inner
+
+    def encode_parts(self, parts: Sequence[tuple[str, bool]]) -> list[list[int]]:
+        """Encode parts of documents, each with whether it begins its document."""
+        found: list[list[int]] = [[] for _ in parts]
+        for inner, begins in ((self._inner, True), (self._inside, False)):
+            chosen = [n for n, part in enumerate(parts) if part[1] is begins]
+            short = [n for n in chosen if len(parts[n][0]) < ALONE_CHARACTERS]
+            alone = [[n] for n in chosen if len(parts[n][0]) >= ALONE_CHARACTERS]
+            for group in [short, *alone] if short else alone:
+                encodings = inner.encode_batch_fast([parts[n][0] for n in group], add_special_tokens=False)
+                for n, encoding in zip(group, encodings, strict=True):
+                    found[n] = encoding.ids
+        return found
+
+    def may_cut(self, before: str, after: str) -> bool:
+        """Whether text can be cut here without a change of its tokens."""
+        if self.is_bytes:
+            return True
+        whole, one, other = self.encode_parts([(before + after, False), (before, False), (after, False)])
+        return whole == one + other
+
+    @property
+    def dtype(self) -> str:
+        """Dtype of tokens in shards."""
+        return "uint16" if self.vocab <= 1 << 16 else "uint32"
+
+    def decode(self, ids: Iterable[int]) -> str:
+        """Decode to text. Invalid UTF-8 becomes U+FFFD. Raises :class:`InvalidData` for a token outside the vocabulary."""
+        return self.raw(ids).decode("utf-8", "replace")
+
+    def raw(self, ids: Iterable[int], begins: bool = True) -> bytes:
+        """Decode to bytes. ``begins``: they begin a document. Raises :class:`InvalidData` for a token outside the vocabulary."""
+        try:
+            data = b"".join(map(self._bytes.__getitem__, ids))
+        except KeyError as error:
+            raise InvalidData(f"token {error} is not in the tokenizer's vocabulary of {self.vocab}") from None
+        return data.removeprefix(b" ") if begins and self._drops_space else data
+
+    def stream(self, begins: bool = False) -> StreamDecoder:
+        """``begins``: as in :meth:`raw`."""
+        return StreamDecoder(self, begins)
+
+    def to_json(self) -> bytes:
+        return self._inner.to_str(pretty=False).encode()
+
+
+class StreamDecoder:
+    """Decodes token by token and returns each character as soon as its last byte has arrived."""
+
+    def __init__(self, tokenizer: Tokenizer, begins: bool) -> None:
+        self._tokenizer = tokenizer
+        self._drops_space = begins and tokenizer._drops_space
+        # With byte fallback, the library writes U+FFFD for each invalid byte, otherwise for each invalid sequence.
+        self._decoder = codecs.getincrementaldecoder("utf-8")(
+            "surrogateescape" if tokenizer._byte_fallback else "replace"
+        )
+
+    def push(self, token: int) -> str:
+        """Add a token. A network may have more tokens than the tokenizer; unknown ones become U+FFFD."""
+        data = self._tokenizer._bytes.get(token, b"\xff")
+        if self._drops_space:
+            data, self._drops_space = data.removeprefix(b" "), False
+        return self._decoder.decode(data).translate(_INVALID_BYTES)
+
+    def finish(self) -> str:
+        """The rest of an incomplete character."""
+        return self._decoder.decode(b"", final=True).translate(_INVALID_BYTES)
+
+
+# --- files -------------------------------------------------------------------------------------------------
+
+
+def load_tokenizer(data: bytes) -> Tokenizer:
+    """Load a ``tokenizer.json``. Raises :class:`InvalidData` if it is none."""
+    if data.startswith(POINTER):
+        raise InvalidData(f"not a tokenizer.json but {POINTED}")
+    try:
+        document = json.loads(data.decode())
+        inner = _from_document(document)
+        if not inner.get_vocab_size():
+            raise ValueError("its vocabulary is empty")
+    except Exception as error:  # The library raises no more specific exception for an invalid file.
+        raise InvalidData(f"not a tokenizer.json: {error}") from error
+    return Tokenizer(inner)
+
+
+def _from_document(document: dict[str, Any]) -> tokenizers.Tokenizer:
+    inner: tokenizers.Tokenizer = tokenizers.Tokenizer.from_str(json.dumps(document))
+    inner.encode_special_tokens = True
+    inner.no_truncation()
+    inner.no_padding()
+    return inner
+
+
+def _names(step: dict[str, Any] | None) -> str:
+    return ", ".join(str(one["type"]) for one in steps(step))
+
+
+def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
+    """The same tokenizer, without the space that it inserts at the beginning of a text."""
+    changed: dict[str, Any] = json.loads(json.dumps(document))
+    if any(step["type"] == "Prepend" for step in steps(changed["normalizer"])):
+        rest = [step for step in steps(changed["normalizer"]) if step["type"] != "Prepend"]
+        changed["normalizer"] = {"type": "Sequence", "normalizers": rest}
+    for step in steps(changed["pre_tokenizer"]):
+        if "add_prefix_space" in step:
+            step["add_prefix_space"] = False
+        if "prepend_scheme" in step:
+            step["prepend_scheme"] = "never"
+    return changed
+
+
+def _table(words: dict[str, int], decoder: dict[str, Any] | None, inner: Any) -> tuple[dict[int, bytes], bool]:
+    """The bytes of each token inside a text, and whether the first token of a text loses its leading space."""
+    kinds = [step["type"] for step in steps(decoder)]
+    if "ByteLevel" in kinds:
+        alphabet = _byte_alphabet()
+        return {
+            number: bytes(alphabet[c] for c in word) if all(c in alphabet for c in word) else word.encode()
+            for word, number in words.items()
+        }, False
+    table: dict[int, bytes] = {}
+    drops_space = False
+    for word, number in words.items():
+        byte = _BYTE.fullmatch(word) if "ByteFallback" in kinds else None
+        if byte is not None:
+            table[number] = bytes([int(byte[1], 16)])
+            continue
+        # A token's text may depend on its place, so ask for the text after another token. Without a decoder, the library
+        # separates tokens by spaces.
+        text = f" {word}" if inner is None else inner.decode(["a", word]).removeprefix("a")
+        table[number] = text.encode()
+        if not drops_space and len(text) > 1 and text[0] == " ":
+            drops_space = inner is None or inner.decode([word]) == text[1:]
+    return table, drops_space
+
+
+# --- training ----------------------------------------------------------------------------------------------
+
+
+def train_tokenizer(documents: Iterable[str], vocab: int) -> Tokenizer:
+    """Train a byte-level BPE with at most ``vocab`` tokens, or fewer if there are no more pairs to merge."""
+    inner = tokenizers.Tokenizer(models.BPE())
+    inner.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
+    inner.decoder = decoders.ByteLevel()
+    trainer = trainers.BpeTrainer(
+        vocab_size=vocab,
+        initial_alphabet=pre_tokenizers.ByteLevel.alphabet(),
+        special_tokens=[],
+        show_progress=False,
+    )
+    inner.train_from_iterator(_training_pieces(documents), trainer)
+    return Tokenizer(inner, exact=True)
+
+
+def byte_tokenizer() -> Tokenizer:
+    """A tokenizer with 256 tokens, one per byte. It needs no training."""
+    inner = tokenizers.Tokenizer(models.BPE(vocab=_byte_alphabet(), merges=[]))
+    inner.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
+    inner.decoder = decoders.ByteLevel()
+    return Tokenizer(inner, exact=True)
+
+
+def _training_pieces(documents: Iterable[str]) -> Iterator[str]:
+    """Split documents into pieces, because the library needs about 80 bytes of memory per character of a piece.
+
+    Very long runs without spaces are also split, because each merge would process the complete run.
+    """
+    known: set[str] = set()
+    distinct = 0
+    for text in documents:
+        for start in range(0, len(text), TRAINING_PIECE_CHARACTERS):
+            piece = text[start : start + TRAINING_PIECE_CHARACTERS]
+            words = set(piece.split())
+            if max(map(len, words), default=0) <= WORD_CHARACTERS_MOST:
+                yield piece
+            else:
+                yield from (piece[n : n + WORD_CHARACTERS_MOST] for n in range(0, len(piece), WORD_CHARACTERS_MOST))
+            words -= known
+            known |= words
+            distinct += sum(map(len, words))
+            if distinct > TRAINING_DISTINCT_CHARACTERS:
+                return

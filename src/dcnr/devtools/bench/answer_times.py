@@ -1,0 +1,173 @@
+"""The parts of ``dcnr bench serve`` that time answers in a network: the first token, the speed while the same PNode trains, and what it costs
+to split a model."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, aclosing
+from statistics import median
+from typing import TYPE_CHECKING, Any, Final
+
+from dcnr.cli.show.output import warn
+from dcnr.config import LIMITS
+from dcnr.devtools.bench.answering import NAME, PROMPT, complete, connected, loaded, serving
+from dcnr.errors import ComputeError
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.orchestrator.inference.splitting import line_of
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.events import StepDone
+
+if TYPE_CHECKING:
+    from dcnr.client.inference import Answers
+
+THREADS: Final = 2
+"""With which the PNode trains."""
+PROMPTS: Final = (16, 256)
+"""Tokens before a first one."""
+TOKENS: Final = 100
+"""Of an answer whose speed is measured."""
+PARTS: Final = (1, 2, 3)
+_BYTES: Final = range(32, 127)
+"""Tokens that every model here has."""
+
+
+def trained() -> Graph:
+    return templates.gpt(layers=4, dim=256, heads=4, vocab=300, context=128)
+
+
+def divisible() -> Graph:
+    """It is small, so that the time of its arithmetic does not hide that of the hops."""
+    return templates.gpt(layers=6, dim=128, heads=2, vocab=300, context=128)
+
+
+def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[str, Sequence[float]]) -> dict[str, Any]:
+    return {
+        "bench": "serve",
+        "figure": name,
+        "value": round(value, 4),
+        "unit": unit,
+        "against": against,
+        "goal": None,
+        "holds": None,
+        "samples": {key: [round(sample, 4) for sample in found] for key, found in samples.items()},
+    }
+
+
+async def _token_s(answers: Answers, tokens: int) -> float:
+    """The time from one token of an answer to the next, on average."""
+    arrived: list[float] = []
+    async with aclosing(answers.stream(PROMPT, max_tokens=tokens)) as pieces:
+        async for piece in pieces:
+            arrived += [time.perf_counter()] * len(piece.tokens)
+    return (arrived[-1] - arrived[0]) / (len(arrived) - 1)
+
+
+# --- one PNode ---------------------------------------------------------------------------------------------
+
+
+def times(
+    served: Graph, training: Graph, rounds: int, tokens: int = TOKENS, threads: int = THREADS
+) -> Iterator[dict[str, Any]]:
+    """The time to the first token of ``served``, and its speed while the same PNode trains another model."""
+    warn("the time to the first token")
+    with serving(served, 1, threads, gateway=True) as local:
+        yield from _first_tokens(local, rounds)
+        speeds = asyncio.run(_beside_training(local, training, rounds, tokens))
+        value = median(own / other for own, other in zip(speeds["training"], speeds["idle"], strict=True))
+        against = f"tokens per second of one answer while its PNode does not train with {threads} threads"
+        yield _figure("answer_beside_training", value, "ratio", against, speeds)
+
+
+def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
+    draw = random.Random(0)
+    with connected(local) as connection:
+
+        def seconds(prompt: Sequence[int]) -> float:
+            begun = time.perf_counter()
+            complete(connection, prompt=prompt, max_tokens=1)
+            return time.perf_counter() - begun
+
+        def figure(name: str, about: str, found: list[float]) -> dict[str, Any]:
+            against = f"from the request to the gateway until its response, {about}"
+            return _figure(f"first_token_{name}", median(found), "s", against, {"seconds": found})
+
+        yield figure("with_loading", "if no PNode has loaded the model", [seconds(PROMPT)])
+        for length in PROMPTS:
+            prompts = [draw.choices(_BYTES, k=length) for _ in range(rounds)]
+            yield figure(f"after_{length}", f"for a new prompt of {length} tokens", [*map(seconds, prompts)])
+        about = f"for {len(PROMPT)} more tokens after an earlier prompt of {PROMPTS[-1]}"
+        yield figure("in_a_conversation", about, [seconds([*prompt, *PROMPT]) for prompt in prompts])
+
+
+async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, tokens: int) -> dict[str, list[float]]:
+    """Tokens per second of an answer, without and with a session in turn."""
+    from dcnr.roles.client import connect_async
+
+    text = local.home / "text.txt"
+    text.write_text("".join(f"The number {number} follows {number - 1}.\n" for number in range(2000)))
+    speeds: dict[str, list[float]] = {"idle": [], "training": []}
+    async with connect_async(local.address) as net, net.answers(NAME) as answers:
+        for number in range(rounds):
+            warn(f"answer {number + 1} of {rounds} beside training")
+            speeds["idle"].append(1 / await _token_s(answers, tokens))
+            run = await net.train(graph, str(text), steps=1_000_000, checkpoint_every=0, seed=number)
+            async with aclosing(run.events()) as events:
+                async for event in events:
+                    if isinstance(event, StepDone):
+                        break
+            speeds["training"].append(1 / await _token_s(answers, tokens))
+            if (state := (await run.info()).state) != "running":
+                raise ComputeError(f"the session beside the answer is {state}, expected running")
+            await run.stop()
+    return speeds
+
+
+# --- a split model -----------------------------------------------------------------------------------------
+
+
+def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[dict[str, Any]]:
+    """What a token takes longer for each PNode of a split model. The networks run all the time, and answer in turn."""
+    warn(f"a model on {', '.join(map(str, PARTS))} PNodes")
+    with ExitStack() as stack:
+        networks = {
+            parts: stack.enter_context(serving(graph, parts, memory_bytes=_memory(graph, parts))) for parts in PARTS
+        }
+        found = asyncio.run(_token_ms(networks, rounds, tokens))
+    for parts in PARTS[1:]:
+        # A token goes around, so it makes as many hops as there are parts.
+        value = median(split - whole for split, whole in zip(found[parts], found[1], strict=True)) / parts
+        against = f"milliseconds per token of a small model on one PNode, and on {parts} of this machine"
+        yield _figure(f"hop_of_{parts}", value, "ms", against, {f"pnodes_{n}": found[n] for n in (1, parts)})
+
+
+def _memory(graph: Graph, parts: int) -> int | None:
+    """For each PNode: one byte too little for fewer parts."""
+    if parts == 1:
+        return None
+    line = line_of(rewritten(analyse(graph.definition()), SERVING), "fp16")
+    together = line.size(0, len(line.vnodes), line.cached(parts - 1, LIMITS))
+    return LIMITS.serving_overhead_bytes + together // (parts - 1) - 1
+
+
+async def _token_ms(networks: Mapping[int, LocalNetwork], rounds: int, tokens: int) -> dict[int, list[float]]:
+    from dcnr.roles.client import connect_async
+
+    async with AsyncExitStack() as stack:
+        asked = {}
+        for parts, local in networks.items():
+            net = await stack.enter_async_context(connect_async(local.address))
+            asked[parts] = await stack.enter_async_context(net.answers(NAME))
+            await _token_s(asked[parts], 2)
+            if (count := len(await loaded(net))) != parts:
+                raise ComputeError(f"the model is on {count} PNodes, expected {parts}")
+        found: dict[int, list[float]] = {parts: [] for parts in networks}
+        for _ in range(rounds):
+            for parts, answers in asked.items():
+                found[parts].append(1000 * await _token_s(answers, tokens))
+    return found

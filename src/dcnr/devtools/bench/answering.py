@@ -1,0 +1,328 @@
+"""The parts of ``dcnr bench serve`` that put a network under strain: how long an answer pauses when its PNode is killed, whether many streams
+at once arrive, and whether processes grow with the number of requests.
+
+The weights are random, because they change none of this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import os
+import re
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, aclosing, closing, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+import psutil
+
+from dcnr.cli.show.output import warn
+from dcnr.config import LIMITS
+from dcnr.data.text.tokenizer import byte_tokenizer
+from dcnr.errors import ComputeError
+from dcnr.ids import VNodeId
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.graph import Definition
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session import state_format
+
+if TYPE_CHECKING:
+    from dcnr.client.connect import AsyncClient
+    from dcnr.client.inference import Answers
+
+NAME: Final = "benchmark"
+PROMPT: Final = tuple(range(20, 36))
+GIVEN: Final = 300
+"""Tokens of an answer before its PNode is killed."""
+AFTER: Final = 20
+"""Tokens after it."""
+PAUSE_GOAL_S: Final = 3.0
+GROWTH_GOAL_BYTES: Final = 1_000
+"""For each request. A day of the gateway may have a million."""
+AT_ONCE: Final = 8
+SAMPLES: Final = 10
+SETTLING_S: Final = 2.0
+"""After that, heartbeats say that nobody else waits for an answer."""
+SERVING: Final = "dcnr.roles.serving"
+STREAMS: Final = 200
+STREAM_TOKENS: Final = 100
+PATIENCE_S: Final = 300.0
+"""For a response of the gateway."""
+
+
+def gpt2() -> Graph:
+    return templates.gpt(layers=12, dim=768, heads=12, vocab=50_257, context=1024)
+
+
+def tiny() -> Graph:
+    return templates.gpt(layers=2, dim=32, heads=2, vocab=300, context=1024)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Drawn:
+    """A model with random weights. Implements :class:`~dcnr.client.ports.Pretrained`."""
+
+    definition: Definition
+    parameters: int = 0
+    size_bytes: int = 0
+    tokenizer: bytes = b""
+    chat_template: str = ""
+    generation: Mapping[str, Any] = field(default_factory=dict)
+    licence: str = ""
+    origin: Mapping[str, str | int] = field(default_factory=dict)
+    ignored: tuple[str, ...] = ()
+
+    def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
+        draw = np.random.default_rng(0)
+        for vnode, info in rewritten(analyse(self.definition), TRAINING).vnodes.items():
+            specs = sorted(info.parameters, key=lambda spec: spec.name)
+            if specs:
+                opening = state_format.opening([(f"param.{spec.name}", "F16", spec.shape) for spec in specs])
+                numbers = (0.02 * draw.standard_normal(spec.shape, np.float32) for spec in specs)
+                yield vnode, opening + b"".join(array.astype("<f2").tobytes() for array in numbers)
+
+
+def model(graph: Graph) -> Drawn:
+    return Drawn(definition=analyse(graph.definition()).definition, tokenizer=byte_tokenizer().to_json())
+
+
+@contextmanager
+def serving(
+    graph: Graph, pnodes: int, threads: int = 1, *, gateway: bool = False, memory_bytes: int | None = None
+) -> Iterator[LocalNetwork]:
+    """A network that has the model as the release :data:`NAME`."""
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
+    from dcnr.roles.client import connect
+
+    options = ("--listen", "127.0.0.1:0") if gateway else ()
+    with (
+        tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name,
+        LocalNetwork(Path(name), pnodes, threads, gateway=options, memory_bytes=memory_bytes) as local,
+    ):
+        with connect(local.address) as net:
+            net.add_release(model(graph), NAME)
+        yield local
+
+
+def connected(local: LocalNetwork) -> closing[http.client.HTTPConnection]:
+    """To its gateway."""
+    return closing(http.client.HTTPConnection(local.gateways[0].address, timeout=PATIENCE_S))
+
+
+def _send(connection: http.client.HTTPConnection, **fields: Any) -> None:
+    body = json.dumps({"model": NAME, **fields})
+    connection.request("POST", "/v1/completions", body, {"Content-Type": "application/json"})
+
+
+def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
+    """The response to a request with these fields. Raises :class:`ComputeError` if it is refused."""
+    _send(connection, **fields)
+    response = connection.getresponse()
+    answer = json.load(response)
+    if response.status != 200:
+        raise ComputeError(f"a request has status {response.status}: {answer}")
+    return answer
+
+
+# --- the loss of a PNode -----------------------------------------------------------------------------------
+
+
+def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
+    """Kill the PNode that writes an answer, where another one has loaded the model."""
+    with serving(graph, 2) as local:
+        found = asyncio.run(_pauses(local, rounds))
+    value = sorted(found)[len(found) // 2]
+    yield {
+        "bench": "serve",
+        "figure": "pause_after_a_kill",
+        "value": round(value, 3),
+        "unit": "s",
+        "against": f"an answer of {GIVEN} tokens goes on at another PNode that has loaded the model",
+        "goal": PAUSE_GOAL_S,
+        "holds": value < PAUSE_GOAL_S,
+        "samples": [round(pause, 3) for pause in found],
+    }
+
+
+async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
+    from dcnr.roles.client import connect_async
+
+    found = []
+    async with connect_async(local.address) as net, net.answers(NAME) as answers:
+        for number in range(rounds):
+            warn(f"kill {number + 1} of {rounds} of a PNode that answers")
+            for place, child in enumerate(local.pnodes):
+                if not child.running:
+                    await asyncio.to_thread(local.start_pnode, place)
+            await _load_twice(net, answers)
+            found.append(await _pause(local, net, answers, number))
+    return found
+
+
+async def _load_twice(net: AsyncClient, answers: Answers) -> None:
+    """Ask so much at once that a second PNode loads the model."""
+
+    async def ask(seed: int) -> None:
+        while True:
+            async with aclosing(answers.stream(PROMPT, max_tokens=GIVEN, seed=seed)) as pieces:
+                async for _ in pieces:
+                    pass
+
+    questions = [asyncio.create_task(ask(seed)) for seed in range(LIMITS.answers_at_once + 1)]
+    try:
+        while len(await loaded(net)) < 2:
+            await asyncio.wait(questions, timeout=0.5)
+            if failed := next((task for task in questions if task.done()), None):
+                failed.result()
+    finally:
+        for question in questions:
+            question.cancel()
+        await asyncio.wait(questions)
+
+
+async def loaded(net: AsyncClient) -> dict[str, int]:
+    """PNodes that have loaded the model, with the number of their answers."""
+    states = [(node.descriptor.peer, state) for node in await net.nodes() for state in node.servings]
+    return {peer: state.open for peer, state in states if state.state == "ready"}
+
+
+async def _pause(local: LocalNetwork, net: AsyncClient, answers: Answers, seed: int) -> float:
+    """The longest time between two tokens after the kill. No PNode has computed this text before."""
+    await asyncio.sleep(SETTLING_S)
+    count, killed, longest_s, last_at = 0, False, 0.0, time.monotonic()
+    async with aclosing(answers.stream(PROMPT[::-1], max_tokens=GIVEN + AFTER, seed=seed)) as pieces:
+        async for piece in pieces:
+            if not piece.tokens:
+                continue
+            now, count = time.monotonic(), count + len(piece.tokens)
+            longest_s, last_at = max(longest_s, now - last_at) if killed else 0.0, now
+            if count >= GIVEN and not killed:
+                busy = {peer for peer, number in (await loaded(net)).items() if number}
+                killed, last_at = True, time.monotonic()
+                for child in local.pnodes:
+                    if child.peer in busy:
+                        child.process.kill()
+    return longest_s
+
+
+# --- many streams ------------------------------------------------------------------------------------------
+
+
+def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> Iterator[dict[str, Any]]:
+    """Open ``count`` streams at the gateway before the first one is read, and count those that do not arrive whole."""
+    warn(f"{count} streams at once")
+    with serving(graph, 2, gateway=True) as local, ExitStack() as stack:
+        watching, *connections = (stack.enter_context(connected(local)) for _ in range(count + 1))
+        complete(watching, prompt=PROMPT, max_tokens=1)
+        begun_at = time.monotonic()
+        for seed, connection in enumerate(connections):
+            _send(connection, prompt=f"Question {seed}: ", max_tokens=tokens, seed=seed, stream=True)
+        most = _most_open(watching, count)
+        errors = [error for connection in connections if (error := _failure(connection))]
+        took_s = time.monotonic() - begun_at
+    yield {
+        "bench": "serve",
+        "figure": "streams_with_an_error",
+        "value": len(errors),
+        "unit": "streams",
+        "against": f"{count} streams of {tokens} tokens through a gateway in {took_s:.0f} s, of which {most} were open at once",
+        "goal": 0,
+        "holds": not errors and most >= count,
+        "samples": errors,
+    }
+
+
+def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
+    """Watch the gateway take ``count`` requests, until it has all or begins to end them."""
+    most = 0
+    for _ in range(count):
+        found = _open_requests(connection)
+        most = max(most, found)
+        # The request before may count for a moment after its response.
+        if most >= count or found < most - 1:
+            break
+    return min(most, count)
+
+
+def _open_requests(connection: http.client.HTTPConnection) -> int:
+    """How many others the gateway is answering."""
+    connection.request("GET", "/metrics")
+    found = re.search(r"^dcnr_http_requests_open (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
+    assert found is not None
+    return int(float(found[1])) - 1
+
+
+def _failure(connection: http.client.HTTPConnection) -> str:
+    """What is wrong with the stream that was asked for; '' = it is whole."""
+    try:
+        response = connection.getresponse()
+        return stream_failure(response.status, response.read().decode())
+    except (OSError, http.client.HTTPException) as error:
+        return str(error) or type(error).__name__
+
+
+def stream_failure(status: int, body: str) -> str:
+    """What is wrong with a response; '' = it is a whole stream."""
+    if status != 200:
+        return f"status {status}: {body}"
+    events = [line.removeprefix("data: ") for line in body.splitlines() if line.startswith("data: ")]
+    chunks = [json.loads(event) for event in events if event != "[DONE]"]
+    if error := next((chunk["error"] for chunk in chunks if "error" in chunk), None):
+        return str(error["message"])
+    ended = chunks and chunks[-1]["choices"][0]["finish_reason"] and events[-1] == "[DONE]"
+    return "" if ended else "the stream has no end"
+
+
+# --- memory ------------------------------------------------------------------------------------------------
+
+
+def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
+    """Answer ``count`` requests to the gateway, and compare the memory of its network after a tenth of them with that at the end."""
+    with serving(graph, 1, gateway=True) as local:
+        begun_at = time.monotonic()
+        samples: list[dict[str, int]] = []
+        done = 0
+        with ThreadPoolExecutor(AT_ONCE) as pool:
+            for part in range(1, SAMPLES + 1):
+                until = count * part // SAMPLES
+                list(pool.map(_ask, [local] * AT_ONCE, [range(done + n, until, AT_ONCE) for n in range(AT_ONCE)]))
+                done = until
+                samples.append(_memory(local))
+                warn(f"{done} of {count} requests")
+        took_s = time.monotonic() - begun_at
+    grown = {name: samples[-1][name] - samples[0][name] for name in samples[0]}
+    value = max(grown.values()) / (count - count // SAMPLES)
+    yield {
+        "bench": "serve",
+        "figure": "memory_per_request",
+        "value": round(value),
+        "unit": "bytes",
+        "against": f"{count} requests in {took_s:.0f} s: growth of the process that grows most, since the first tenth of them",
+        "goal": GROWTH_GOAL_BYTES,
+        "holds": value <= GROWTH_GOAL_BYTES,
+        "samples": {name: [sample[name] for sample in samples] for name in grown},
+    }
+
+
+def _ask(local: LocalNetwork, numbers: Sequence[int]) -> None:
+    with connected(local) as connection:
+        for number in numbers:
+            complete(connection, prompt=f"Question {number}: ", max_tokens=4, seed=number)
+
+
+def _memory(local: LocalNetwork) -> dict[str, int]:
+    """Bytes that each process has for itself."""
+    processes = {child.name: psutil.Process(child.pid) for child in local.children}
+    answering = [one for one in psutil.Process().children(recursive=True) if SERVING in " ".join(one.cmdline())]
+    processes |= {f"answers-{number}": one for number, one in enumerate(answering)}
+    return {name: int(one.memory_full_info().uss) for name, one in processes.items()}

@@ -1,0 +1,118 @@
+"""``dcnr bench``: benchmarks as JSON lines, with raw samples and those of the baseline."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Annotated
+
+import typer
+
+from dcnr.cli.show.output import command, print_json
+from dcnr.errors import UsageError
+
+BENCHMARKS = {
+    "train": ("dcnr.devtools.bench.train", "training speed and memory, compared with PyTorch"),
+    "finetune": ("dcnr.devtools.bench.finetune", "speed of training GPT-2, compared with transformers"),
+    "gradients": ("dcnr.devtools.bench.gradients", "loss after training with gradients as whole numbers"),
+    "scale": (
+        "dcnr.devtools.bench.scale",
+        "speed of PNodes that share the microbatches of a session: two real ones, and up to 1,000 simulated ones",
+    ),
+    "group": (
+        "dcnr.devtools.bench.group",
+        "speed and memory of two machines that share a model, compared with one PNode",
+    ),
+    "head": ("dcnr.devtools.bench.head", "memory of the last layer with its loss"),
+    "portable": ("dcnr.devtools.bench.portable", "speed of portable kernels"),
+    "overhead": ("dcnr.devtools.bench.overhead", "computing time of the processes that do not train"),
+    "placement": ("dcnr.devtools.bench.placement", "time to place 2,000 VNodes on 1,000 PNodes"),
+    "link": ("dcnr.devtools.bench.link", "how much of a slow line a tensor uses, and how long heartbeats wait for it"),
+    "tls": ("dcnr.devtools.bench.tls", "what encryption costs"),
+    "mirror": ("dcnr.devtools.bench.mirror", "what a copy of the store costs"),
+    "recovery": ("dcnr.devtools.bench.recovery", "time until training continues after a process is killed"),
+    "membership": (
+        "dcnr.devtools.bench.membership",
+        "how a simulated community of up to 10,000 peers notices who is gone, and what that costs",
+    ),
+    "tolerance": (
+        "dcnr.devtools.bench.tolerance",
+        "how differently machines round, and which wrong results are still found",
+    ),
+    "trust": ("dcnr.devtools.bench.trust", "how soon wrong results are found, and what the checks cost"),
+    "serve": (
+        "dcnr.devtools.bench.serve",
+        "tokens per second of answers and prompts, compared with transformers and llama.cpp, and how long answers take in a network",
+    ),
+    "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
+}
+"""Benchmarks with their modules, which have a function ``measure``, and what they measure."""
+
+
+@command
+def bench(
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="[NAME]",
+            help=f"One of: {'; '.join(f'{name} ({about})' for name, (_, about) in BENCHMARKS.items())}.",
+        ),
+    ] = "train",
+    rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
+    full: Annotated[
+        bool, typer.Option("--full", help="For recovery: train for ten minutes under kills, instead of one and a half.")
+    ] = False,
+    store: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL", help="For recovery: the store to use, which keeps the data. Default: a new folder."
+        ),
+    ] = None,
+    steps: Annotated[
+        int | None, typer.Option(min=2, help="For gradients: number of steps of each training. Default: 100.")
+    ] = None,
+    rate: Annotated[
+        str | None,
+        typer.Option(
+            metavar="BITS",
+            help="For link: speed of the simulated line in bits per second, from 10k to 1G. Default: 1M.",
+        ),
+    ] = None,
+    requests: Annotated[
+        int | None,
+        typer.Option(
+            min=100,
+            help="For serve: only ask a small model so often, see whether memory grows, and then kill PNodes.",
+        ),
+    ] = None,
+    only: Annotated[
+        str | None,
+        typer.Option(metavar="PART", help="For serve: only one of its parts, gpt2, network or smollm2-360m."),
+    ] = None,
+    pnodes: Annotated[
+        int | None,
+        typer.Option(
+            min=0,
+            max=1000,
+            help="For scale: only simulate, with up to this many PNodes, or with 0 only run real ones. Default: both, with up to 100.",
+        ),
+    ] = None,
+) -> None:
+    """Measure this machine. Prints one JSON line per figure, with raw samples. Takes minutes; end other programs first."""
+    if name not in BENCHMARKS:
+        raise UsageError(f"unknown benchmark {name!r}: {', '.join(BENCHMARKS)}")
+    options = {
+        "full": ("recovery", full or None),
+        "store": ("recovery", store),
+        "steps": ("gradients", steps),
+        "rate": ("link", rate),
+        "requests": ("serve", requests),
+        "only": ("serve", only),
+        "pnodes": ("scale", pnodes),
+    }
+    chosen = {option: value for option, (_, value) in options.items() if value is not None}
+    for option in chosen:
+        if name != options[option][0]:
+            raise UsageError(f"--{option} applies to the benchmark {options[option][0]}, not to {name}")
+    benchmark = importlib.import_module(BENCHMARKS[name][0])
+    for figure in benchmark.measure(rounds, **chosen):
+        print_json(figure)

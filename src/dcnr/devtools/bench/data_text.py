@@ -1,0 +1,198 @@
+"""``dcnr bench data``, text: how fast text becomes a dataset, with how much memory, and how fast its rows are read.
+
+The text is that of Python's standard library, repeated to the size that is measured. As the main module it is the measured
+process: it prepares a file like ``dcnr data add``, or encodes the same text with the ``tokenizers`` library alone, and
+prints the seconds that encoding took and the peak of its memory. Both use all cores and the same tokenizer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator, Iterator
+from itertools import cycle
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+import numpy as np
+
+from dcnr.cli.show.output import warn
+
+SIZES_MB = (10, 100, 1000)
+ROUNDS_OF_MB = 100
+"""Larger texts are prepared once, because that takes minutes."""
+BASELINE_MB = 30
+"""The library alone encodes at most this much of a text. Its speed does not change after that, because the text repeats
+itself every 10 MB."""
+VOCAB = 4096
+SPEED_GOAL = 0.8
+"""Goal: share of what the ``tokenizers`` library alone encodes on the same cores."""
+MEMORY_GOAL_BYTES = 500 << 20
+BATCH_DOCUMENTS = 64
+CONTEXT = 512
+ROWS_AT_ONCE = 32
+
+
+def text(rounds: int) -> Iterator[dict[str, Any]]:
+    """Yield two figures for each size, as JSON data."""
+    from dcnr.data.text import python_corpus, train_tokenizer
+
+    sources = [path.read_bytes() for path in python_corpus()]
+    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
+        folder = Path(name)
+        (folder / "tokenizer.json").write_bytes(
+            train_tokenizer((data.decode() for data in sources[::5]), VOCAB).to_json()
+        )
+        for size in SIZES_MB:
+            file = folder / "text.jsonl"
+            write_records(file, sources, size * 1_000_000)
+            samples: dict[str, list[dict[str, float]]] = {"network": [], "baseline": []}
+            for turn in range(rounds):
+                warn(f"{size} MB of text, round {turn + 1}")
+                # The baseline is measured before and after a large text, so that a change of the machine's speed shows.
+                for side, found in reversed(samples.items()):
+                    if side == "network" and turn and size > ROUNDS_OF_MB:
+                        continue
+                    command = [sys.executable, "-P", "-m", __name__, side, str(file), str(folder / "tokenizer.json")]
+                    done = subprocess.run(command, stdout=subprocess.PIPE, check=True)
+                    found.append(json.loads(done.stdout))
+            yield from figures(size, samples)
+
+
+def write_records(file: Path, sources: list[bytes], size: int) -> None:
+    """Write documents as JSON Lines until they have ``size`` bytes of text."""
+    with file.open("w") as lines:
+        for data in cycle(sources):
+            lines.write(json.dumps({"text": data.decode()}) + "\n")
+            size -= len(data)
+            if size <= 0:
+                return
+
+
+def figures(size: int, samples: dict[str, list[dict[str, float]]]) -> Iterator[dict[str, Any]]:
+    cores = os.cpu_count() or 1
+    speeds = {
+        side: [round(sample["bytes"] / 1e6 / sample["seconds"] / cores, 3) for sample in found]
+        for side, found in samples.items()
+    }
+    ratio = median(speeds["network"]) / median(speeds["baseline"])
+    yield {
+        "bench": "data",
+        "figure": f"text_{size}_mb_of_tokenizers",
+        "value": round(ratio, 4),
+        "unit": "ratio",
+        "against": f"MB/s per core of the tokenizers library alone on the same {cores} cores, the same vocabulary and "
+        f"the first {min(size, BASELINE_MB)} MB of the same text",
+        "goal": SPEED_GOAL,
+        "holds": ratio >= SPEED_GOAL,
+        "samples": speeds,
+    }
+    peaks = [int(sample["peak_bytes"]) for sample in samples["network"]]
+    yield {
+        "bench": "data",
+        "figure": f"text_{size}_mb_memory",
+        "value": max(peaks),
+        "unit": "bytes",
+        "against": "the peak of the whole process",
+        "goal": MEMORY_GOAL_BYTES,
+        "holds": max(peaks) < MEMORY_GOAL_BYTES,
+        "samples": {"network": peaks, "baseline": [int(sample["peak_bytes"]) for sample in samples["baseline"]]},
+    }
+
+
+def served(rounds: int) -> Iterator[dict[str, Any]]:
+    """Yield the rate at which a data service reads rows in random order from a store in a folder."""
+    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
+        speeds = asyncio.run(_served(Path(name), rounds))
+    yield {
+        "bench": "data",
+        "figure": "rows_served",
+        "value": round(median(speeds), 1),
+        "unit": "rows/s",
+        "against": f"rows of {CONTEXT} tokens, {ROWS_AT_ONCE} a request, from a folder, without the network",
+        "goal": None,
+        "holds": None,
+        "samples": {"network": speeds},
+    }
+
+
+async def _served(folder: Path, rounds: int) -> list[float]:
+    from dcnr.data.text import prepare_text, python_corpus
+    from dcnr.dataservice.service import DataService
+    from dcnr.protocol.messages import RowsRef
+    from dcnr.session import tokens
+    from dcnr.session.dataset import Manifest
+    from dcnr.store.folder import FolderStore
+
+    secret = bytes(16)
+    service = DataService(FolderStore(folder), secret, time.monotonic)
+    prepared = prepare_text(python_corpus(), tokenizer="bytes")
+    for key, data in prepared.objects.items():
+        await service.put_object(key, "", _in_one(data))
+    await service.create_dataset(prepared.manifest)
+    token = tokens.mint(secret, f"rows/{prepared.id}", time.monotonic() + 3600)
+    order = np.random.default_rng(0).permutation(Manifest.from_bytes(prepared.manifest).rows("train", CONTEXT))
+    speeds: list[float] = []
+    for _ in range(rounds):
+        begun = time.monotonic()
+        for start in range(0, len(order), ROWS_AT_ONCE):
+            await service.rows(
+                RowsRef(
+                    dataset=prepared.id,
+                    split="train",
+                    context=CONTEXT,
+                    rows=tuple(order[start : start + ROWS_AT_ONCE].tolist()),
+                    columns=("tokens", "targets"),
+                    token=token,
+                )
+            )
+        speeds.append(round(len(order) / (time.monotonic() - begun), 1))
+    return speeds
+
+
+async def _in_one(data: bytes) -> AsyncIterator[bytes]:
+    yield data
+
+
+def prepare(file: str, tokenizer: str) -> tuple[int, float]:
+    """Bytes of text, and the seconds of the complete preparation."""
+    from dcnr.data.text import prepare_text
+    from dcnr.session.dataset import Manifest
+
+    begun = time.monotonic()
+    prepared = prepare_text(file, tokenizer=tokenizer)
+    return Manifest.from_bytes(prepared.manifest).source_bytes, time.monotonic() - begun
+
+
+def encode(file: str, tokenizer: str) -> tuple[int, float]:
+    """Bytes of text, and the seconds in which the library encodes it. Reading the file does not count."""
+    import tokenizers
+
+    library = tokenizers.Tokenizer.from_file(tokenizer)
+    size, seconds = 0, 0.0
+    with open(file) as lines:
+        while size < BASELINE_MB * 1_000_000 and (
+            batch := [json.loads(line)["text"] for _, line in zip(range(BATCH_DOCUMENTS), lines, strict=False)]
+        ):
+            begun = time.monotonic()
+            library.encode_batch_fast(batch, add_special_tokens=False)
+            seconds += time.monotonic() - begun
+            size += sum(len(document.encode()) for document in batch)
+    return size, seconds
+
+
+def main(side: str, file: str, tokenizer: str) -> None:
+    from dcnr.devtools.bench.data import peak_bytes
+
+    size, seconds = prepare(file, tokenizer) if side == "network" else encode(file, tokenizer)
+    sys.stdout.write(json.dumps({"bytes": size, "seconds": seconds, "peak_bytes": peak_bytes()}) + "\n")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,127 @@
+"""``dcnr bench gradients``: the validation loss of a small GPT whose gradients and updates are whole numbers, compared with that of the same
+seed in float32, also with a delay.
+
+It reads the source text of Python's library, word by word, with as many words as a real vocabulary has. After half of the steps, the gradient
+of one microbatch is a thousand times too large, so there is one figure before this accident, and one for the end. Each round is a
+seed. As the main module it is the process that trains, with one thread.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import sysconfig
+from collections import Counter
+from collections.abc import Iterator
+from itertools import product
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.show.output import warn
+from dcnr.runtime.forks import FORK_SERVERS
+
+VOCABULARY, CONTEXT = 16_000, 16
+MODEL: dict[str, Any] = {"layers": 1, "dim": 32, "heads": 2, "context": CONTEXT}
+MICROBATCHES = 64
+"""Of one row each."""
+STEPS = 100
+RATES = {"adamw": 3e-3, "muon": 1e-2}
+"""Learning rates of the optimizers."""
+KINDS = {"float32": (0, 0), "8_bits": (8, 0), "delay": (8, 1)}
+"""Bits of the gradients, and the delay."""
+VALIDATION_ROWS = 384
+ACCIDENT = 1000.0
+GOAL = 1.005
+
+
+def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
+    """Four lines for each optimizer."""
+    sizes = steps, MICROBATCHES, VOCABULARY
+    for optimizer in RATES:
+        losses: dict[str, list[list[float]]] = {kind: [] for kind in KINDS}
+        with FORK_SERVERS.hold():
+            for seed, (kind, (bits, delay)) in product(range(rounds), KINDS.items()):
+                warn(f"{optimizer}, seed {seed}, {kind.replace('_', ' ')}")
+                losses[kind] += answers(__name__, [optimizer, bits, seed, *sizes, delay], 1, portable=False)
+        for kind, (at, when) in product(("8_bits", "delay"), enumerate(("before_accident", "at_the_end"))):
+            samples = {each: [found[at] for found in losses[each]] for each in (kind, "float32")}
+            value = mean(samples[kind]) / mean(samples["float32"])
+            yield {
+                "bench": "gradients",
+                "figure": f"{optimizer}_loss_{when}" + "_with_delay" * (kind == "delay"),
+                "value": round(value, 5),
+                "unit": "ratio",
+                "against": f"float32: {steps} steps of {MICROBATCHES} microbatches with {CONTEXT} tokens, {VOCABULARY} words",
+                **({} if kind == "delay" else {"goal": GOAL, "holds": value <= GOAL}),
+                "samples": samples,
+            }
+
+
+def source_words(vocabulary: int) -> list[int]:
+    """The top folder of Python's library, as the numbers of its words. All rare words have the same number."""
+    found: list[str] = []
+    for path in sorted(Path(sysconfig.get_paths()["stdlib"]).glob("*.py")):
+        found += re.findall(r"\w+|[^\w\s]|\n", path.read_text(encoding="utf-8", errors="replace"))
+    numbers = {word: number for number, (word, _) in enumerate(Counter(found).most_common(vocabulary - 1))}
+    return [numbers.get(word, vocabulary - 1) for word in found]
+
+
+def train(
+    optimizer: str, bits: int, seed: int, steps: int, microbatches: int, vocabulary: int, delay: int = 0
+) -> list[float]:
+    """Validation losses after half of the steps, and after all."""
+    from dcnr.compute.environment import prepare
+
+    prepare(1)
+    from dataclasses import replace
+
+    import numpy as np
+
+    from dcnr.model import templates
+    from dcnr.oracle import Trainer
+    from dcnr.session.recipe import OPTIMIZERS, Cosine, Recipe
+
+    class Accident(Trainer):
+        """The first microbatch after half of the steps has too large gradients."""
+
+        def _backward(self, passed: Any, *, step: int, microbatch: int) -> None:
+            if (step, microbatch) == (self.recipe.steps // 2 + 1, 0):
+                for segment, graph in passed.saved.items():
+                    passed.saved[segment] = replace(graph, seeds=tuple(seed * ACCIDENT for seed in graph.seeds))
+            super()._backward(passed, step=step, microbatch=microbatch)
+
+    words = np.array(source_words(vocabulary))
+    rows = words[: len(words) // (CONTEXT + 1) * (CONTEXT + 1)].reshape(-1, CONTEXT + 1)
+    rows = rows[np.random.default_rng(0).permutation(len(rows))]
+    columns = {"tokens": rows[:, :-1], "targets": rows[:, 1:]}
+    trainer = Accident(
+        templates.gpt(**MODEL, vocab=vocabulary),
+        Recipe(
+            steps=steps,
+            batch_size=microbatches,
+            microbatches=microbatches,
+            seed=seed,
+            optimizer=OPTIMIZERS[optimizer](lr=RATES[optimizer]),
+            schedule=Cosine(warmup=steps // 10),
+            gradient_bits=bits,
+            delay=delay,
+        ),
+        {name: column[VALIDATION_ROWS:] for name, column in columns.items()},
+    )
+    found = []
+    for count in (steps // 2, steps - steps // 2):
+        trainer.run(count)
+        found.append(trainer.loss({name: column[:VALIDATION_ROWS] for name, column in columns.items()}))
+    return found
+
+
+def main() -> None:
+    optimizer, *numbers = sys.argv[1:]
+    sys.stdout.write(json.dumps(train(optimizer, *map(int, numbers))) + "\n")
+
+
+if __name__ == "__main__":
+    main()

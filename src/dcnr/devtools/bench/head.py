@@ -1,0 +1,80 @@
+"""``dcnr bench head``: the memory of a tied head with its cross entropy, as written and as rewritten for training.
+
+As the main module it is the measured process: it trains one step of embedding, head and cost of the larger published
+network, with one thread, and prints how far its memory rose above where it stood with weights and optimizer in place.
+"""
+
+from __future__ import annotations
+
+import sys
+from statistics import median
+from typing import Any
+
+import psutil
+
+from dcnr.cli.processes.recomputing import answers
+from dcnr.devtools.bench.data import peak_bytes
+from dcnr.runtime.forks import FORK_SERVERS
+
+VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4
+FORMS = ("written", "run")
+
+
+def measure(rounds: int) -> list[dict[str, Any]]:
+    """The benchmark's one line."""
+    samples: dict[str, list[int]] = {form: [] for form in FORMS}
+    with FORK_SERVERS.hold():
+        for _ in range(rounds):
+            for form in FORMS:
+                samples[form] += answers(__name__, [form, ROWS, DIM], 1, portable=False)
+    value = median(samples["run"]) / median(samples["written"])
+    return [
+        {
+            "bench": "head",
+            "figure": "tied_head_memory",
+            "value": round(value, 4),
+            "unit": "ratio",
+            "against": f"a linear and a cost of their own: [{ROWS}, {CONTEXT}, {DIM}] to a vocabulary of {VOCAB}, forward and "
+            "backward, peak bytes above weights and optimizer",
+            "goal": None,
+            "holds": None,
+            "samples": samples,
+        }
+    ]
+
+
+def train_one_step(form: str, rows: int, dim: int) -> int:
+    """Peak of additional bytes in a step, gradients of the weights included."""
+    from dcnr.compute.environment import prepare
+
+    prepare(1)
+    import numpy as np
+
+    from dcnr.model.builder import Graph
+    from dcnr.model.rewrite import TRAINING
+    from dcnr.oracle import Trainer
+    from dcnr.session.recipe import Recipe
+
+    graph = Graph("head")
+    hidden = graph.embedder(
+        graph.input("tokens", [CONTEXT], "int64"), vocab_size=VOCAB, dim=dim, position_encoding="none", alias="tok"
+    )
+    graph.cost("ce_logits", graph.linear(hidden, tie="tok", bias=False), target="targets")
+    tokens = np.random.default_rng(0).integers(0, VOCAB, (rows, CONTEXT))
+    trainer = Trainer(
+        graph,
+        Recipe(steps=1, batch_size=rows, microbatches=1),
+        {"tokens": tokens, "targets": tokens},
+        rewrites=TRAINING if form == "run" else (),
+    )
+    before = psutil.Process().memory_info().rss
+    trainer.step()
+    return peak_bytes() - before
+
+
+def main() -> None:
+    sys.stdout.write(f"{train_one_step(sys.argv[1], *map(int, sys.argv[2:]))}\n")
+
+
+if __name__ == "__main__":
+    main()

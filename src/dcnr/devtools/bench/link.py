@@ -1,0 +1,177 @@
+"""``dcnr bench link``: which share of a slow line a tensor uses, and how long heartbeats wait meanwhile.
+
+Two peers in this process are linked by a simulated line with a delay of :data:`DELAY_S` each way. ``--rate`` is in bits per
+second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from statistics import median
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from dcnr.errors import Unreachable, UsageError
+from dcnr.ids import Incarnation, Instance, PeerId, SessionId
+from dcnr.machine import TensorRef
+from dcnr.protocol.frames import Direction
+from dcnr.protocol.messages import Descriptor, Heartbeat, Message, TensorFrame
+
+if TYPE_CHECKING:
+    from dcnr.transport.grpc.credentials import Security
+
+DELAY_S = 0.05
+TENSOR_S = 10.0
+"""Duration of a transfer at the full rate: long compared with the start, in which the line is measured."""
+RATE_MOST = 1e9
+"""The simulated line is not faster than this."""
+UTILIZATION_GOAL, WAIT_GOAL_S = 0.9, 1.0
+_UNITS = {"k": 1e3, "M": 1e6, "G": 1e9}
+
+
+def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
+    """Two figures: the used share of the line, and the longest delay of a heartbeat."""
+    from dcnr.runtime.switch import Switch
+
+    bits_per_s = parse_rate(rate)
+    switch = Switch(bits_per_s / 8, DELAY_S)
+    switch.start()
+    try:
+        samples = asyncio.run(_measure(rounds, bits_per_s, f"http://bench@{switch.address}"))
+    finally:
+        switch.stop()
+    against = f"a line of {bits_per_s / 1e6:g} Mbit/s, {1000 * DELAY_S:g} ms each way"
+    used, waits = median(share for share, _ in samples), max(wait for _, wait in samples)
+    return [
+        {
+            "bench": "link",
+            "figure": "utilization",
+            "value": round(used, 4),
+            "unit": "ratio",
+            "against": against,
+            "goal": UTILIZATION_GOAL,
+            "holds": used >= UTILIZATION_GOAL,
+            "samples": [share for share, _ in samples],
+        },
+        {
+            "bench": "link",
+            "figure": "heartbeat_wait",
+            "value": round(waits, 4),
+            "unit": "s",
+            "against": against,
+            "goal": WAIT_GOAL_S,
+            "holds": waits <= WAIT_GOAL_S,
+            "samples": [wait for _, wait in samples],
+        },
+    ]
+
+
+def parse_rate(text: str) -> float:
+    """Bits a second: ``1M`` is 1 Mbit/s. :class:`UsageError` for anything else."""
+    number, factor = (text[:-1], _UNITS[text[-1]]) if text[-1:] in _UNITS else (text, 1.0)
+    if not number.replace(".", "", 1).isdecimal() or not 1e4 <= float(number) * factor <= RATE_MOST:
+        raise UsageError(f"--rate takes bits a second from 10k to 1G, as 1M for 1 Mbit/s, found {text!r}")
+    return float(number) * factor
+
+
+class Peer:
+    """A hub of links, and the events that it reports."""
+
+    def __init__(self, name: str, http_proxy: str = "", security: Security | None = None) -> None:
+        from dcnr.runtime.tensors import CountedTable, NumpyBackend
+        from dcnr.transport.grpc.links import LinkHub
+
+        self.peer = PeerId(name * 32) if security is None else security.peer
+        self.table = CountedTable(NumpyBackend())
+        self.linked = asyncio.Event()
+        self.tensors: asyncio.Queue[TensorFrame | str] = asyncio.Queue()
+        self.heard: asyncio.Queue[int] = asyncio.Queue()
+        incarnation = Incarnation(boot=1, nonce=name)
+        descriptor = Descriptor(
+            peer=self.peer,
+            incarnation=incarnation,
+            role="pnode",
+            addresses=(),
+            version_min=PROTOCOL_VERSION_MIN,
+            version_max=PROTOCOL_VERSION_MAX,
+        )
+        self.hub = LinkHub(
+            descriptor=descriptor,
+            table=self.table,
+            events=self,
+            limits=LIMITS,
+            http_proxy=http_proxy,
+            security=security,
+        )
+
+    def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
+        self.linked.set()
+
+    def link_down(self, peer: PeerId, reason: str) -> None:
+        self.tensors.put_nowait(reason)
+
+    def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:
+        if isinstance(message, TensorFrame):
+            self.table.release(message.tensor.handle)
+            self.tensors.put_nowait(message)
+        elif isinstance(message, Heartbeat):
+            self.heard.put_nowait(message.sequence)
+
+    def check_frame(self, peer: PeerId, frame: TensorFrame) -> str | None:
+        return None
+
+
+async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tuple[float, float]]:
+    from dcnr.transport.grpc.server import serve
+
+    sender, receiver = Peer("a", http_proxy), Peer("b")
+    server = await serve("127.0.0.1:0", receiver.hub, None, None)
+    try:
+        sender.hub.dial(receiver.peer, (server.address,))
+        async with asyncio.timeout(LIMITS.request_timeout_s):
+            await sender.linked.wait()
+        value = np.zeros(int(bits_per_s / 8 * TENSOR_S), np.uint8)
+        return [await _round(sender, receiver, value, bits_per_s) for _ in range(rounds)]
+    finally:
+        await sender.hub.stop()
+        await receiver.hub.stop()
+
+
+async def _round(sender: Peer, receiver: Peer, value: Any, bits_per_s: float) -> tuple[float, float]:
+    """The used share of the line, and the longest wait in seconds."""
+    begun = perf_counter()
+    handle = sender.table.put(value)
+    sender.hub.send(receiver.peer, frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))
+    sender.table.release(handle)
+    arriving = asyncio.create_task(receiver.tensors.get())
+    longest_s = 0.0
+    while not arriving.done():
+        asked = perf_counter()
+        sender.hub.send(receiver.peer, Heartbeat(sequence=0, memory_free_bytes=0, progress=()))
+        hearing = asyncio.create_task(receiver.heard.get())
+        await asyncio.wait({arriving, hearing}, return_when=asyncio.FIRST_COMPLETED)
+        if not hearing.done():
+            await asyncio.wait({hearing}, timeout=LIMITS.red_most_s)
+        longest_s = max(longest_s, perf_counter() - asked)
+        hearing.cancel()
+        await asyncio.wait({arriving}, timeout=LIMITS.heartbeat_interval_s)
+    if isinstance(found := arriving.result(), str):
+        raise Unreachable(f"the link broke: {found}")
+    return 8 * value.nbytes / bits_per_s / (perf_counter() - begun), longest_s
+
+
+def frame(tensor: TensorRef) -> TensorFrame:
+    return TensorFrame(
+        session=SessionId("bench"),
+        edge=0,
+        direction=Direction.FORWARD,
+        step=1,
+        microbatch=0,
+        source_instance=Instance(1),
+        target_instance=Instance(1),
+        target_incarnation=Incarnation(boot=1, nonce="b"),
+        tensor=tensor,
+    )

@@ -1,0 +1,157 @@
+"""``dcnr bench scale``: how much faster more PNodes train, with gradients as whole numbers.
+
+Two real PNodes of one thread are compared with one, directly connected and behind slow lines. Both networks run all the time, and train
+in turn while the other one is idle. The first steps of every session are ignored, because processes load and measure then. Larger numbers
+of PNodes are simulated (:mod:`dcnr.devtools.bench.scale_simulated`).
+"""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from dcnr.cli.plan import as_candidate, placement_problem
+from dcnr.cli.show.output import warn
+from dcnr.client.blocking import Client
+from dcnr.data.text import python_corpus
+from dcnr.devtools.bench import scale_simulated
+from dcnr.errors import NoCapacity
+from dcnr.model import templates
+from dcnr.model.analysis import analyse
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.orchestrator.placement.data_parallel import shared
+from dcnr.roles.client import connect
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.runtime.switch import Switch
+from dcnr.session.events import StepDone
+from dcnr.session.recipe import AdamW, Constant, Recipe
+
+MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 4096, "context": 128}
+ROWS = 8
+"""Of a microbatch."""
+MICROBATCHES = 8
+GRADIENT_BITS = 8
+DROPPED, MEASURED = 3, 6
+GOAL = 1.0
+"""Tokens per second of two PNodes, as a multiple of those of one."""
+LINE_BYTES_PER_S, LINE_DELAY_S = 10e6 / 8, 0.05
+LINE_MODEL: dict[str, Any] = {"layers": 2, "dim": 128, "heads": 4, "vocab": 1024, "context": 128}
+"""Smaller, because its last state crosses the line, too."""
+LINE_DROPPED, LINE_MEASURED = 1, 3
+LINE_GAIN = 1.3
+"""The batch is doubled until ``dcnr plan`` predicts this."""
+_MICROBATCHES_MOST = 1024
+SIMULATED_MOST = 100
+
+Clients = Mapping[int, Client]
+"""By the number of PNodes."""
+
+
+class _SlowNetwork(LocalNetwork):
+    """Each PNode opens its connections through a slow line of its own."""
+
+    def start(self) -> None:
+        self._switch = Switch(LINE_BYTES_PER_S, LINE_DELAY_S)
+        self._switch.start()
+        super().start()
+
+
+def measure(rounds: int, pnodes: int | None = None) -> Iterator[dict[str, Any]]:
+    """``pnodes``: only simulate, with up to so many; 0 = do not simulate."""
+    if not pnodes:
+        with _networks(LocalNetwork) as clients:
+            yield _compare("two_pnodes_of_one", clients, MODEL, MICROBATCHES, (DROPPED, MEASURED), rounds)
+        with _networks(_SlowNetwork) as clients:
+            microbatches, gain = _planned(clients[2])
+            steps = LINE_DROPPED, LINE_MEASURED
+            figure = _compare("two_pnodes_on_lines_of_one", clients, LINE_MODEL, microbatches, steps, rounds)
+        figure["against"] += (
+            f"; the two have lines of {8e-6 * LINE_BYTES_PER_S:g} Mbit/s, {1e3 * LINE_DELAY_S:g} ms each way"
+        )
+        yield figure | {"planned": round(gain, 2)}
+    yield from scale_simulated.measure(rounds, SIMULATED_MOST if pnodes is None else pnodes)
+
+
+@contextmanager
+def _networks(two: type[LocalNetwork]) -> Iterator[Clients]:
+    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as running:
+        clients = {}
+        for count, kind in ((1, LocalNetwork), (2, two)):
+            local = running.enter_context(kind(Path(name) / str(count), count, 1))
+            clients[count] = running.enter_context(connect(local.address))
+        yield clients
+
+
+def _planned(client: Client) -> tuple[int, float]:
+    """A number of microbatches with which the PNodes of a network gain on slow lines, and how much, as ``dcnr plan`` predicts it."""
+    written = analyse(templates.gpt(**LINE_MODEL).definition())
+    candidates = (replace(as_candidate(info), link_bytes_per_s=LINE_BYTES_PER_S) for info in client.nodes())
+    recipe = Recipe(steps=1, batch_size=ROWS, microbatches=1)
+    sharing = shared(placement_problem(written, rewritten(written, TRAINING), recipe, candidates), GRADIENT_BITS)
+    count = MICROBATCHES
+    while sharing is not None and count <= _MICROBATCHES_MOST:
+        if (gain := sharing.step_with(1, count).step_s / sharing.step(count).step_s) >= LINE_GAIN:
+            return count, gain
+        count *= 2
+    raise NoCapacity(
+        f"no batch was found with which two PNodes on slow lines would be {LINE_GAIN} times as fast as one"
+    )
+
+
+def _compare(
+    name: str, clients: Clients, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], rounds: int
+) -> dict[str, Any]:
+    """``steps``: the numbers of those that are ignored and measured."""
+    warn("preparing the text")
+    datasets = {
+        count: client.add_data(python_corpus(), name="python", tokenizer=f"bpe:{model['vocab']}")
+        for count, client in clients.items()
+    }
+    tokens_per_s: dict[int, list[float]] = {count: [] for count in clients}
+    for turn in range(rounds):
+        for count, client in clients.items():
+            warn(f"round {turn + 1} of {rounds}: {count} PNode{'s' * (count > 1)}")
+            tokens_per_s[count] += _train(client, datasets[count], model, microbatches, steps, turn)
+    value = median(tokens_per_s[2]) / median(tokens_per_s[1])
+    return {
+        "bench": "scale",
+        "figure": name,
+        "value": round(value, 4),
+        "unit": "ratio",
+        "against": f"one PNode: steps of {ROWS * microbatches} rows of {model['context']} tokens in {microbatches} microbatches, {GRADIENT_BITS} bits",
+        "goal": GOAL,
+        "holds": value > GOAL,
+        "samples": {f"pnodes_{count}": samples for count, samples in tokens_per_s.items()},
+    }
+
+
+def _train(
+    client: Client, dataset: str, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], seed: int
+) -> list[float]:
+    """Tokens per second of the steps behind the first ones."""
+    run = client.train(
+        templates.gpt(**model),
+        dataset,
+        steps=sum(steps),
+        batch_size=ROWS * microbatches,
+        microbatches=microbatches,
+        optimizer=AdamW(),
+        schedule=Constant(),
+        gradient_bits=GRADIENT_BITS,
+        checkpoint_every=0,
+        seed=seed,
+    )
+    found, before = [], time.monotonic()
+    for event in run:
+        if isinstance(event, StepDone):
+            now = time.monotonic()
+            if event.step > steps[0]:
+                found.append(round(event.tokens / (now - before), 1))
+            before = now
+    return found

@@ -1,0 +1,161 @@
+"""The simulated part of ``dcnr bench scale``: the real state machines train a GPT of 124 million parameters in virtual time
+(:mod:`dcnr.devtools.sim.scale`). Only the computing time of the orchestrator depends on this machine."""
+
+from __future__ import annotations
+
+import gc
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from statistics import fmean, harmonic_mean
+from typing import Any
+
+from dcnr.cli.show.output import warn
+from dcnr.devtools.sim.lines import Line
+from dcnr.devtools.sim.scale import Crowd, Measured, Setting
+from dcnr.devtools.sim.sizes import SUM, UPDATE
+from dcnr.model import templates
+from dcnr.orchestrator.placement.data_parallel import Shared, shared
+from dcnr.session.recipe import Recipe
+
+MODEL: dict[str, Any] = {"layers": 12, "dim": 768, "heads": 12, "vocab": 50_304, "context": 1024}
+BATCH = 512
+"""Rows of a step. Each is a microbatch."""
+GRADIENT_BITS = 8
+FASTEST_GFLOPS, SPREAD = 300.0, 10.0
+HOME = Line(up_bytes_per_s=10e6 / 8, down_bytes_per_s=50e6 / 8)
+HOME_LATENCY_US = (10_000, 50_000)
+STAY_S = 4 * 3600.0
+STEPS = {1: 1, 10: 8, 100: 6, 1000: 2}
+"""Numbers of PNodes, and of the steps that are measured in a round."""
+GROWN = 10, 100
+"""Numbers of PNodes that are compared with the same number of rows for each."""
+LOCAL = Line(up_bytes_per_s=1e9 / 8, down_bytes_per_s=1e9 / 8)
+LOCAL_LATENCY_US = (100, 500)
+LOCAL_PNODES, LOCAL_GFLOPS, LOCAL_BATCH, LOCAL_STEPS = (2, 8), 100.0, 64, 4
+RARER = 20
+PATIENCE_S = 86_400.0
+TOKENS_GOALS = 1400.0, 2500.0
+"""Without and with a delay."""
+GROWTH_GOAL, CORES_GOAL, BYTES_TOLERANCE = 8.0, 1.0, 0.1
+
+
+def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
+    """``most``: the largest number of PNodes. A thousand are simulated once."""
+    speeds = {}
+    for count, steps in STEPS.items():
+        if count <= most:
+            setting = homes(count, BATCH)
+            found = _rounds(setting, steps, 1 if count > GROWN[1] else rounds)
+            speeds[count] = _tokens_per_s(found)
+            yield from _figures(setting, found)
+    few, many = GROWN
+    if many <= most:
+        setting = homes(many, BATCH)
+        setting = replace(setting, recipe=replace(setting.recipe, delay=1))
+        yield _speed(setting, _rounds(setting, STEPS[many], rounds))
+        batch = BATCH * few // many
+        value = speeds[many] / _tokens_per_s(found := _rounds(homes(few, batch), STEPS[few], rounds))
+        against = f"{few} PNodes with {batch} rows a step, where {many} have {BATCH}"
+        yield _figure("growth", value, "ratio", against, found) | {"goal": GROWTH_GOAL, "holds": value >= GROWTH_GOAL}
+    few, many = LOCAL_PNODES
+    if many <= most:
+        slow, fast = (_rounds(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
+        against = f"{few} simulated PNodes of {LOCAL_GFLOPS:g} GFLOP/s at 1 Gbit/s, {LOCAL_BATCH} rows a step"
+        yield _figure("eight_pnodes_of_two", _tokens_per_s(fast) / _tokens_per_s(slow), "ratio", against, fast)
+
+
+def homes(count: int, batch: int) -> Setting:
+    """A community on home lines. Speeds are evenly spread on a logarithmic scale; a single PNode is the fastest one, and stays."""
+    if count == 1:
+        return _setting([FASTEST_GFLOPS], batch, HOME, HOME_LATENCY_US, 0.0)
+    speeds = [FASTEST_GFLOPS / SPREAD ** ((number + 0.5) / count) for number in range(count)]
+    return _setting(speeds, batch, HOME, HOME_LATENCY_US, STAY_S)
+
+
+def local(count: int) -> Setting:
+    return _setting([LOCAL_GFLOPS] * count, LOCAL_BATCH, LOCAL, LOCAL_LATENCY_US, 0.0)
+
+
+def _setting(gflops: Sequence[float], batch: int, line: Line, latency_us: tuple[int, int], stay_s: float) -> Setting:
+    return Setting(
+        definition=templates.gpt(**MODEL).definition(),
+        context=MODEL["context"],
+        recipe=Recipe(steps=1000, batch_size=batch, microbatches=batch, gradient_bits=GRADIENT_BITS),
+        gflops=tuple(gflops),
+        line=line,
+        latency_us=latency_us,
+        stay_s=stay_s,
+        rarer=RARER if line == HOME else 1,
+    )
+
+
+def _rounds(setting: Setting, steps: int, rounds: int) -> list[Measured]:
+    found = []
+    for seed in range(rounds):
+        warn(f"round {seed + 1} of {rounds}: simulating {len(setting.gflops)} PNodes")
+        # A search for garbage in all simulated processes would count as time of the orchestrator.
+        gc.disable()
+        try:
+            found.append(Crowd(setting, seed, time.process_time).measure(steps, PATIENCE_S))
+        finally:
+            gc.enable()
+        gc.collect()
+    return found
+
+
+def _tokens_per_s(found: Sequence[Measured]) -> float:
+    return float(harmonic_mean([each.tokens_per_s for each in found]))
+
+
+def _planned(setting: Setting) -> Shared:
+    """What ``dcnr plan`` predicts for all of the PNodes."""
+    sharing = shared(setting.problem(), GRADIENT_BITS)
+    assert sharing is not None
+    return sharing.step_with(len(setting.gflops), setting.recipe.microbatches)
+
+
+def _against(setting: Setting) -> str:
+    tokens = setting.recipe.batch_size * setting.context
+    return f"{len(setting.gflops)} simulated PNodes on home lines, {tokens} tokens a step"
+
+
+def _speed(setting: Setting, found: Sequence[Measured]) -> dict[str, Any]:
+    count, planned, delay, value = len(setting.gflops), _planned(setting), setting.recipe.delay, _tokens_per_s(found)
+    figure = _figure(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", _against(setting), found)
+    if delay:
+        del figure["phases_s"]  # They overlap.
+    tokens, goal = setting.recipe.batch_size * setting.context, TOKENS_GOALS[delay]
+    figure["planned"] = round(tokens / (planned.delayed_s if delay else planned.step_s), 1)
+    return figure | ({"goal": goal, "holds": value >= goal} if count == GROWN[1] else {})
+
+
+def _figures(setting: Setting, found: Sequence[Measured]) -> Iterator[dict[str, Any]]:
+    count, planned, against = len(setting.gflops), _planned(setting), _against(setting)
+    yield _speed(setting, found)
+    if count > 1:
+        kinds = sorted({kind for each in found for kind in each.sent_bytes})
+        sent = {kind: round(fmean(each.sent_bytes.get(kind, 0.0) for each in found)) for kind in kinds}
+        value: float = sent.get(SUM, 0) + sent.get(UPDATE, 0)
+        holds = abs(value / planned.sent_bytes - 1) <= BYTES_TOLERANCE
+        figure = _figure(
+            f"sent_{count}", value, "bytes", f"`dcnr plan`: sums and updates per PNode and step, {against}"
+        )
+        yield figure | {"goal": planned.sent_bytes, "holds": holds, "samples": sent}
+    if count >= GROWN[1]:
+        value = fmean(each.orchestrator_cores for each in found)
+        figure = _figure(f"orchestrator_{count}", value, "cores", f"its state machine alone, {against}")
+        yield figure | {"goal": CORES_GOAL, "holds": value < CORES_GOAL}
+
+
+def _figure(name: str, value: float, unit: str, against: str, found: Sequence[Measured] = ()) -> dict[str, Any]:
+    figure = {"bench": "scale", "figure": name, "value": round(value, 3), "unit": unit, "against": against}
+    if not found:
+        return figure
+    return figure | {
+        "phases_s": {name: round(fmean(each.phases_s[name] for each in found), 1) for name in found[0].phases_s},
+        "start_s": round(fmean(each.start_s for each in found), 1),
+        "lost": sum(each.lost for each in found),
+        "placements": sum(each.placements for each in found),
+        "samples": [[round(seconds, 1) for seconds in each.step_s] for each in found],
+    }

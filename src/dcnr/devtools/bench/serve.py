@@ -1,0 +1,390 @@
+"""``dcnr bench serve``: how fast answers are written, beside ``transformers`` and llama.cpp with models of the same shapes. What needs a network is
+in :mod:`dcnr.devtools.bench.answering` and :mod:`dcnr.devtools.bench.answer_times`.
+
+As the main module it is the measured process. All programs take turns in it with two threads each, so that other load affects them
+alike. The weights are random, because they do not change the speed.
+"""
+
+from __future__ import annotations
+
+import copy
+import importlib
+import importlib.util
+import json
+import math
+import random
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.show.output import warn
+from dcnr.errors import ComputeError, UsageError
+
+if TYPE_CHECKING:
+    from dcnr.huggingface.decoder import Decoder
+
+THREADS: Final = 2
+ANSWERS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
+"""Numbers of answers that are written at the same time, with the tokens of each in a turn. The time of the first token is not counted."""
+ENOUGH_S: Final = 20.0
+"""A figure without a goal gets no further round after so much time: long turns vary less than short ones."""
+WARM_UP: Final = 16
+"""Tokens of a prompt whose time is not counted, because it includes page faults."""
+NETWORK: Final = "network"
+CHUNK: Final = 128
+"""Tokens of a prompt that DCNR computes at a time."""
+OWN: Final = "dcnr"
+WEIGHT_STD: Final = 0.02
+MODELS: Final[Mapping[str, tuple[dict[str, Any], tuple[int, ...]]]] = {
+    "gpt2": (
+        {"model_type": "gpt2", "n_embd": 768, "n_layer": 12, "n_head": 12, "n_positions": 1024, "vocab_size": 50_257},
+        (256, 900),
+    ),
+    "smollm2-360m": (
+        {
+            "model_type": "llama",
+            "hidden_size": 960,
+            "intermediate_size": 2560,
+            "num_hidden_layers": 32,
+            "num_attention_heads": 15,
+            "num_key_value_heads": 5,
+            "vocab_size": 49_152,
+            "max_position_embeddings": 8192,
+            "tie_word_embeddings": True,
+        },
+        (256, 2048),
+    ),
+}
+"""Fields of ``config.json``, and the numbers of tokens before the measured ones."""
+GOALS: Final[Mapping[tuple[str, int, str], Mapping[int, float]]] = {
+    ("gpt2", 256, "llama.cpp"): {0: 0.8, 1: 0.4, 4: 1.0, 16: 1.25},
+    ("gpt2", 256, "transformers"): {1: 1.8, 4: 2.5},
+}
+"""By the number of answers; 0 = the prompt."""
+
+
+def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[dict[str, Any]]:
+    """A line for each figure, and one for each program that is not installed. ``requests``: instead, ask a small model so often, and then kill
+    PNodes that answer. ``only``: one of :data:`MODELS`, or :data:`NETWORK`."""
+    from dcnr.devtools.bench import answer_times, answering  # Measured processes need nothing of them.
+
+    if requests is not None:
+        yield from answering.growth(answering.tiny(), requests)
+        yield from answering.pauses(answering.tiny(), rounds)
+        return
+    first, *others = MODELS
+    parts = (first, NETWORK, *others)
+    if only is not None and only not in parts:
+        raise UsageError(f"--only must be one of {', '.join(parts)}, found {only!r}")
+    for part in parts if only is None else (only,):
+        if part == NETWORK:
+            yield from answer_times.times(answering.gpt2(), answer_times.trained(), rounds)
+            yield from answer_times.hops(answer_times.divisible(), rounds)
+            yield from answering.streams(answering.tiny())
+            yield from answering.pauses(answering.gpt2(), rounds)
+        else:
+            yield from compared(part, *MODELS[part], rounds)
+
+
+def compared(model: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
+    """The speeds of a model, relative to those of other programs."""
+    warn(f"loading {model} in each program")
+    for found in answers(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
+        if "left_out" in found:
+            yield {"bench": "serve", "model": model, **found}
+        else:
+            yield from figures(model, found["context"], found["answers"], found["tokens_per_s"])
+
+
+def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[dict[str, Any]]:
+    """``speeds``: tokens per second of each program, by round."""
+    what = f"{count}_answers" if count else "prompt"
+    for program, found in speeds.items():
+        if program == OWN and len(speeds) > 1:
+            continue
+        goal = GOALS.get((model, context, program), {}).get(count)
+        value = median(own / other for own, other in zip(speeds[OWN], found, strict=True))
+        yield {
+            "bench": "serve",
+            "figure": f"{model}_{context}_{what}",
+            "value": round(value, 4),
+            "unit": "ratio",
+            "against": f"tokens per second of {program} on the same {THREADS} cores",
+            "goal": goal,
+            "holds": None if goal is None else value >= goal,
+            "samples": {name: [round(speed, 2) for speed in speeds[name]] for name in dict.fromkeys((OWN, program))},
+        }
+
+
+class Program(Protocol):
+    """What is measured."""
+
+    def read(self, text: list[int]) -> None:
+        """Compute a prompt as a new one, up to the next token."""
+
+    def write(self, text: list[int], count: int) -> list[float]:
+        """Continue the prompt that was read last ``count`` times at once. Returns when each step had ended (:data:`ANSWERS`)."""
+
+
+def turns(
+    model: str, programs: Mapping[str, Program], contexts: Sequence[int], rounds: int, vocabulary: int
+) -> Iterator[dict[str, Any]]:
+    """The tokens per second of all programs, which alternate. All answers continue the prompt of the last round."""
+    draw = random.Random(0)
+    text = draw.choices(range(vocabulary), k=min(WARM_UP, *contexts))
+    for program in programs.values():
+        program.read(text)
+        program.write(text, max(ANSWERS))
+    for context in contexts:
+        has_goals = any(goal[:2] == (model, context) for goal in GOALS)
+        for count in (0, *ANSWERS):
+            speeds: dict[str, list[float]] = {name: [] for name in programs}
+            begun = time.perf_counter()
+            for _ in range(rounds):
+                if not count:
+                    text = draw.choices(range(vocabulary), k=context)
+                for name, program in programs.items():
+                    speeds[name].append(_speed(program, text, count))
+                if not has_goals and time.perf_counter() - begun > ENOUGH_S:
+                    break
+            yield {"context": context, "answers": count, "tokens_per_s": speeds}
+
+
+def _speed(program: Program, text: list[int], count: int) -> float:
+    """Tokens per second of ``count`` answers together; 0 = of the prompt."""
+    if count:
+        ends = program.write(text, count)
+        return count * (len(ends) - 1) / (ends[-1] - ends[0])
+    started = time.perf_counter()
+    program.read(text)
+    return len(text) / (time.perf_counter() - started)
+
+
+class Own:
+    """The decoder of a PNode."""
+
+    def __init__(self, model: Decoder, context: int) -> None:
+        import torch
+
+        from dcnr.huggingface.decoder import build
+        from dcnr.inference import decoder
+        from dcnr.model.analysis import analyse
+        from dcnr.model.rewrite import SERVING, rewritten
+
+        definition = build(model.within(context), "benchmark", context).definition()
+        network = rewritten(analyse(definition), SERVING)
+        # The same numbers for all weights, because drawing them takes longer than anything else here.
+        noise = torch.randn(model.vocab * model.dim) * WEIGHT_STD
+        weights = {
+            f"{vnode}.{spec.name}": noise[: math.prod(spec.shape)].view(spec.shape)
+            if len(spec.shape) > 1
+            else torch.ones(spec.shape)
+            for vnode, info in network.vnodes.items()
+            for spec in info.parameters
+        }
+        self._decoder = decoder.Decoder(network, weights, slots=max(ANSWERS))
+
+    def read(self, text: list[int]) -> None:
+        for slot in range(max(ANSWERS)):
+            self._decoder.free(slot)
+        rows = [(0, position, token) for position, token in enumerate(text)]
+        for first in range(0, len(rows), CHUNK):
+            part = rows[first : first + CHUNK]
+            self._decoder.step(part, wanted=[len(part) - 1] if first + CHUNK >= len(rows) else [])
+
+    def write(self, text: list[int], count: int) -> list[float]:
+        for slot in range(1, count):
+            if self._decoder.length(slot) < len(text):
+                self._decoder.copy(0, slot, len(text))
+        tokens, ends = [text[-1]] * count, []
+        for position in range(len(text), len(text) + ANSWERS[count]):
+            (logits,) = self._decoder.step([(slot, position, token) for slot, token in enumerate(tokens)])
+            tokens = logits.argmax(1).tolist()
+            ends.append(time.perf_counter())
+        return ends
+
+
+class Transformers:
+    """``generate`` in float32, with its usual cache."""
+
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        import torch
+
+        library = importlib.import_module("transformers")
+        torch.set_deterministic_debug_mode("default")
+        library.logging.set_verbosity_error()
+        made = library.AutoConfig.for_model(**config)
+        self._model = library.AutoModelForCausalLM.from_config(made, dtype=torch.float32).eval()
+        self._model.generation_config.eos_token_id = None
+        self._cache: Any = None
+
+    def _generate(self, text: list[int], count: int, tokens: int, cache: Any) -> tuple[Any, list[float]]:
+        import torch
+
+        ends = []
+
+        def told(rows: Any, _scores: Any, **_more: Any) -> Any:
+            ends.append(time.perf_counter())
+            return torch.zeros(len(rows), dtype=torch.bool)
+
+        found = self._model.generate(
+            torch.tensor([text] * count),
+            attention_mask=torch.ones(count, len(text), dtype=torch.int64),
+            cache=cache,
+            max_new_tokens=tokens,
+            do_sample=False,
+            stopping_criteria=[told],
+            return_dict_in_generate=True,
+        )
+        return found.past_key_values, ends
+
+    def read(self, text: list[int]) -> None:
+        self._cache, _ = self._generate(text, 1, 1, None)
+
+    def write(self, text: list[int], count: int) -> list[float]:
+        cache = copy.deepcopy(self._cache)
+        cache.batch_repeat_interleave(count)
+        return self._generate([*text, text[-1]], count, ANSWERS[count], cache)[1]
+
+
+class LlamaCpp:
+    """Its server within this process, with weights in Q8_0."""
+
+    def __init__(self, model: Decoder, context: int) -> None:
+        library = importlib.import_module("xllamacpp")
+        options = library.CommonParams()
+        options.n_parallel = max(ANSWERS)
+        options.n_ctx = max(ANSWERS) * context
+        options.cpuparams.n_threads = options.cpuparams_batch.n_threads = THREADS
+        options.n_gpu_layers = options.cache_ram_mib = options.verbosity = 0
+        options.fit_params = options.ui = False
+        options.offline = True
+        with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
+            options.model.path = str(Path(folder) / "model.gguf")
+            write_gguf(Path(options.model.path), model)
+            self._server = library.Server(options)
+
+    def _ask(self, text: list[int], told: Callable[[Any], None] | None, **more: Any) -> Any:
+        # It computes answers together only if their slots follow each other, so the first one gets the first slot.
+        request = {"prompt": text, "temperature": 0, "ignore_eos": True, "id_slot": 0, "stream": told is not None}
+        answer = self._server.handle_completions(request | more, *([told] if told else []))
+        if isinstance(answer, dict) and "error" in answer:
+            raise ComputeError(f"llama.cpp answers {answer['error']}")
+        return answer
+
+    def read(self, text: list[int]) -> None:
+        self._ask(text, None, n_predict=1, cache_prompt=False)
+
+    def write(self, text: list[int], count: int) -> list[float]:
+        ends: list[float] = []
+
+        def told(piece: Mapping[str, Any]) -> None:
+            if any(choice["text"] for choice in piece.get("choices", ())):
+                ends.append(time.perf_counter())
+
+        self._ask(text, told, n_predict=ANSWERS[count], n_cmpl=count)
+        if len(ends) != count * ANSWERS[count]:
+            raise ComputeError(f"llama.cpp has sent {len(ends)} tokens, expected {count * ANSWERS[count]}")
+        return ends[count - 1 :: count]
+
+
+def write_gguf(path: Path, model: Decoder) -> None:
+    """A file for llama.cpp with random weights, in the form of GPT-2 or Llama. The embedding is also the head."""
+    import numpy as np
+
+    library = importlib.import_module("gguf")
+    draw = np.random.default_rng(0)
+    learned, dim, hidden = model.learned_positions, model.dim, model.hidden
+    file = library.GGUFWriter(path, "gpt2" if learned else "llama")
+    file.add_context_length(model.positions)
+    file.add_embedding_length(dim)
+    file.add_block_count(len(model.layers))
+    file.add_feed_forward_length(hidden)
+    file.add_head_count(model.heads)
+    file.add_head_count_kv(model.kv_heads)
+    file.add_layer_norm_eps(model.eps)
+    file.add_layer_norm_rms_eps(model.eps)
+    file.add_rope_dimension_count(model.head_dim)
+    # A tokenizer must be there, though all texts are given as tokens.
+    file.add_tokenizer_model("gpt2")
+    file.add_tokenizer_pre("gpt-2")
+    file.add_token_list([f"t{token}" for token in range(model.vocab)])
+    file.add_token_types([1] * model.vocab)
+    file.add_token_merges(["t 1"])
+    file.add_eos_token_id(model.vocab - 1)
+
+    def matrix(name: str, rows: int, columns: int) -> None:
+        # Blocks of 32 numbers: a scale in fp16, then whole numbers.
+        blocks = draw.integers(0, 256, (rows, columns // 32, 34), dtype=np.uint8)
+        blocks[..., :2] = np.frombuffer(np.float16(WEIGHT_STD / 74).tobytes(), np.uint8)
+        file.add_tensor(f"{name}.weight", blocks.reshape(rows, -1), raw_dtype=library.GGMLQuantizationType.Q8_0)
+
+    def vector(name: str, size: int, value: float) -> None:
+        file.add_tensor(name, np.full(size, value, np.float32))
+
+    def norm(name: str) -> None:
+        vector(f"{name}.weight", dim, 1.0)
+        if learned:
+            vector(f"{name}.bias", dim, 0.0)
+
+    matrix("token_embd", model.vocab, dim)
+    if learned:
+        positions = draw.normal(0, WEIGHT_STD, (model.positions, dim))
+        file.add_tensor("position_embd.weight", positions.astype(np.float32))
+    norm("output_norm")
+    queries, keys = model.heads * model.head_dim, model.kv_heads * model.head_dim
+    shapes = {"attn_output": (dim, queries), "ffn_up": (hidden, dim), "ffn_down": (dim, hidden)}
+    if learned:
+        shapes["attn_qkv"] = queries + 2 * keys, dim
+    else:
+        shapes |= {"attn_q": (queries, dim), "attn_k": (keys, dim), "attn_v": (keys, dim), "ffn_gate": (hidden, dim)}
+    for layer in range(len(model.layers)):
+        norm(f"blk.{layer}.attn_norm")
+        norm(f"blk.{layer}.ffn_norm")
+        for name, (rows, columns) in shapes.items():
+            matrix(f"blk.{layer}.{name}", rows, columns)
+            if learned:
+                vector(f"blk.{layer}.{name}.bias", rows, 0.0)
+    file.write_header_to_file()
+    file.write_kv_data_to_file()
+    file.write_tensors_to_file()
+    file.close()
+
+
+def run(name: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
+    """Measure the programs that are installed."""
+    from dcnr.huggingface.families import family_of
+
+    family = family_of(config)
+    model = family.read(family.fields(config))
+    longest = max(contexts) + 2 * max(ANSWERS.values())
+    makers: dict[str, tuple[Callable[[], Program], tuple[str, ...]]] = {
+        OWN: (lambda: Own(model, longest), ()),
+        "transformers": (lambda: Transformers(config), ("transformers",)),
+        "llama.cpp": (lambda: LlamaCpp(model, longest), ("xllamacpp", "gguf")),
+    }
+    programs = {}
+    for program, (make, packages) in makers.items():
+        if all(importlib.util.find_spec(package) for package in packages):
+            programs[program] = make()
+        else:
+            yield {"left_out": f"{program}: pip install {' '.join(packages)}"}
+    yield from turns(name, programs, contexts, rounds, model.vocab)
+
+
+def main(arguments: str) -> None:
+    from dcnr.compute.environment import prepare
+
+    prepare(THREADS)
+    for line in run(*json.loads(arguments)):
+        sys.stdout.write(json.dumps(line) + "\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

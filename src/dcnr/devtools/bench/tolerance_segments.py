@@ -1,0 +1,161 @@
+"""The segments of a network as PNodes compute them, for :mod:`dcnr.devtools.bench.tolerance`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from dcnr.compute.backend import DTYPES, NAMES, canonical, from_array, view
+from dcnr.compute.deviation import deviation
+from dcnr.compute.library import valid_targets
+from dcnr.compute.segment_program import SegmentProgram
+from dcnr.compute.state import VNodeState
+from dcnr.devtools.bench.tolerance import ROWS
+from dcnr.ids import VNodeId
+from dcnr.model.network import Network, Segment
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.oracle import Trainer, network_of
+from dcnr.protocol.messages import Direction
+from dcnr.session.columns import reading
+from dcnr.session.recipe import AdamW, Recipe
+from dcnr.trust.tolerance import tolerance
+
+Key = tuple[int, int, Direction, int]
+"""Number of parts, microbatch, direction, edge."""
+Sent = tuple[Segment, Key, float, Tensor]
+"""With the loss of the microbatch."""
+
+_TENSOR = ".tensor"
+
+
+class Segments:
+    """One step of a network that is divided into two parts, and again into as many as possible."""
+
+    def __init__(self, model: Any, wider: Any, folder: Path, steps: int, microbatches: int) -> None:
+        """``wider``: what is computed, the same model or one of a higher precision. ``folder``: for what is kept. ``steps``: trained
+        before."""
+        rows = ROWS * microbatches
+        folder.mkdir(exist_ok=True)
+        self._folder, self._steps, self._microbatches = folder, steps, microbatches
+        self._recipe = Recipe(steps=steps + 1, batch_size=rows, microbatches=microbatches, optimizer=AdamW(lr=1e-3))
+        self._data = _data(model, rows)
+        self._model, self._trained, self._computed = model, self._of(model), self._of(wider)
+        self._kept: dict[Key, Tensor] = {}
+        self._states: dict[VNodeId, bytes] = {}
+
+    def _of(self, model: Any) -> Network:
+        """As a session computes it."""
+        return reading(rewritten(network_of(model), TRAINING), self._recipe.columns)
+
+    def record(self) -> None:
+        trainer = Trainer(self._model, self._recipe, self._data)
+        trainer.run(self._steps)
+        self._states = trainer.state_objects()
+        for _, key, _, tensor in self._sent():
+            self._kept[key] = tensor.clone()  # Two edges may carry the same tensor.
+        for vnode, data in self._states.items():
+            (self._folder / vnode).write_bytes(data)
+        for (parts, microbatch, direction, edge), tensor in self._kept.items():
+            shape = "x".join(map(str, tensor.shape))
+            name = f"{parts}-{microbatch}-{direction.value}-{edge}-{NAMES[tensor.dtype]}-{shape}{_TENSOR}"
+            (self._folder / name).write_bytes(view(tensor))
+
+    def compare(self) -> Iterator[dict[str, Any]]:
+        """For each tensor its difference from the kept one, and the tolerance. ``slope``: how much of the difference is a factor."""
+        self._states = {
+            v: (self._folder / v).read_bytes() for v, info in self._trained.vnodes.items() if info.parameters
+        }
+        for file in self._folder.glob(f"*{_TENSOR}"):
+            *numbers, dtype, shape = file.name.removesuffix(_TENSOR).split("-")
+            parts, microbatch, direction, edge = map(int, numbers)
+            tensor = torch.empty(tuple(map(int, shape.split("x"))), dtype=DTYPES[dtype])
+            view(tensor)[:] = file.read_bytes()
+            self._kept[parts, microbatch, Direction(direction), edge] = tensor
+        for segment, key, loss, tensor in self._sent():
+            parts, _, direction, edge = key
+            ours, theirs = tensor.double().flatten(), self._kept[key].double().flatten()
+            yield {
+                "parts": parts,
+                "edge": edge,
+                "forward": direction is Direction.FORWARD,
+                "vnodes": len(segment.vnodes),
+                "cost": bool(segment.costs),
+                "loss": loss,
+                "error": deviation(tensor, self._kept[key]).error,
+                "slope": (torch.dot(theirs - ours, theirs) / torch.dot(ours, ours)).item(),
+                "tolerance": tolerance(self._trained, segment, direction, loss),
+            }
+
+    def _sent(self) -> Iterator[Sent]:
+        network = self._computed
+        for parts in (2, len(network.groups)):
+            placement = {
+                v: str(group.index * parts // len(network.groups)) for group in network.groups for v in group.vnodes
+            }
+            segments = network.segments(placement)
+            for microbatch in range(self._microbatches):
+                yield from self._microbatch(network, segments, parts, microbatch)
+
+    def _microbatch(
+        self, network: Network, segments: tuple[Segment, ...], parts: int, microbatch: int
+    ) -> Iterator[Sent]:
+        definition, recipe, step = network.definition, self._recipe, self._steps + 1
+        columns = {name: from_array(values) for name, values in self._data.items()}
+        rows = slice(microbatch * ROWS, (microbatch + 1) * ROWS)
+        costs = [(cost, network.vnodes[cost.node_id]) for cost in definition.costs]
+        valid = [valid_targets(info.node.type, info.settings, columns[cost.target]) for cost, info in costs]
+        states = {v: VNodeState.load(self._trained, recipe, v, data, training=True) for v, data in self._states.items()}
+
+        def entering(direction: Direction, edge: int) -> Tensor:
+            source = definition.edges[edge]
+            dtype = network.vnodes[source.source].outputs[source.source_slot].dtype
+            return self._kept[parts, microbatch, direction, edge].to(DTYPES[dtype])
+
+        done = []
+        for segment in segments:
+            program = SegmentProgram(network, segment)
+            result = program.forward(
+                parameters={v: state.weight for v, state in states.items()},
+                inputs=[
+                    *(entering(Direction.FORWARD, edge) for edge in segment.in_edges),
+                    *(
+                        canonical(
+                            columns[definition.inputs[index].column][rows].to(DTYPES[definition.inputs[index].dtype])
+                        )
+                        for index in segment.inputs
+                    ),
+                    *(canonical(columns[definition.costs[index].target][rows]) for index in segment.costs),
+                ],
+                valid_targets=[valid[index] for index in segment.costs],
+                seed=recipe.seed,
+                step=step,
+                first_row=rows.start,
+                training=True,
+            )
+            loss = self._microbatches * min(result.losses, default=0.0)
+            done.append((segment, program, result.saved, loss))
+            for edge, tensor in zip(segment.out_edges, result.outputs, strict=True):
+                yield segment, (parts, microbatch, Direction.FORWARD, edge), loss, canonical(tensor)
+        gradients = {v: state.gradients(step) for v, state in states.items()}
+        for segment, program, saved, loss in reversed(done):
+            if saved is None:
+                continue
+            given = [entering(Direction.BACKWARD, edge) for edge in segment.grads_in]
+            found = program.backward(saved, given, weights=gradients, microbatch=0)
+            for edge, tensor in zip(segment.grads_out, found, strict=True):
+                yield segment, (parts, microbatch, Direction.BACKWARD, edge), loss, tensor
+
+
+def _data(model: Any, rows: int) -> dict[str, Any]:
+    draw = np.random.default_rng(0)
+    definition = model.definition()
+    (entry,) = definition.inputs
+    if entry.dtype == "int64":
+        tokens = draw.integers(0, 256, (rows, entry.shape[0] + 1))
+        return {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]}
+    return {"x": draw.standard_normal((rows, *entry.shape)).astype(entry.dtype), "y": draw.integers(0, 10, rows)}

@@ -1,0 +1,269 @@
+"""``dcnr bench trust``: how soon a PNode that lies is put into quarantine, whether anybody else ever is, and what the checks cost.
+
+Liars and false accusations are simulated, so these figures do not depend on this machine. The cost is measured: three local
+networks train the same in turn. One has neither receipts nor audits, one has receipts, and in one every interval is audited.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from functools import partial
+from math import ceil, log
+from pathlib import Path
+from statistics import median
+from typing import Any, ClassVar
+
+import psutil
+
+from dcnr.cli.show.output import warn
+from dcnr.client.blocking import Client
+from dcnr.config import LIMITS
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.scenario import Scenario
+from dcnr.devtools.sim.store import Habits
+from dcnr.model import templates
+from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
+from dcnr.pnode.audit.misbehaviors import NOISE, TEXTS
+from dcnr.roles.client import connect
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.recipe import AdamW
+
+SEEDS = 20
+INTERVAL = 5
+"""Steps between two kept states."""
+MICROBATCHES = 2
+STEPS, STEPS_RARE = 20, 100
+"""Of a session with a liar. Some lie rarely or are audited rarely."""
+LIARS: Mapping[str, tuple[int, ...]] = {"colluding": (0, 1)}
+"""Numbers of the PNodes that lie, if it is not only the first one."""
+CHECKED = 100_000
+"""Results in sessions with faults. `dcnr bench tolerance` checks more of them, without sessions."""
+PNODES = 5
+COST_GOAL = 0.05
+
+
+def measure(rounds: int) -> Iterator[dict[str, Any]]:
+    with ProcessPoolExecutor(os.cpu_count()) as pool:
+        for kind, about in KINDS.items():
+            if about.change is not None:  # Others give no wrong results.
+                warn(f"{SEEDS} sessions with a PNode that {TEXTS[kind]}")
+                yield _found(pool, kind, trusted=False)
+        warn(f"{SEEDS} sessions with a trusted PNode that lies")
+        yield _found(pool, "scaled", trusted=True)
+        warn(f"{CHECKED:,} results of honest PNodes")
+        yield _accusations(pool)
+    yield from _costs(rounds)
+
+
+# --- liars ---------------------------------------------------------------------------------------------------
+
+
+def calm(plan: Scenario, kind: str, trusted: bool) -> Scenario:
+    """A long session on five PNodes without any faults. Operators certify those that do not lie; if ``trusted``, also the liar."""
+    liars = LIARS.get(kind, (0,))
+    return replace(
+        plan,
+        definition=templates.mlp(4, [4] * 4, 4).definition(),
+        context=0,
+        recipe=replace(
+            plan.recipe,
+            steps=STEPS_RARE if trusted or kind == NOISE else STEPS,
+            batch_size=2 * MICROBATCHES,
+            microbatches=MICROBATCHES,
+            checkpoint_every=INTERVAL,
+            eval_every=0,
+            eval_top_k=0,
+            columns=(),
+        ),
+        second=None,
+        community=True,
+        liars=tuple((number, kind) for number in liars),
+        trusted=PNODES if trusted else PNODES - len(liars),
+        pnodes=PNODES,
+        orchestrators=1,
+        classes=1,
+        speeds=(1.0,) * PNODES,
+        memory_share=0.0,
+        scatter=True,
+        latency_us=(500, 3_000),
+        store_delay_us=(200, 2_000),
+        store_habits=Habits(),
+        compute_us=(20_000, 40_000),
+        keep_us=(500, 3_000),
+        not_finite=False,
+        faults=(),
+        breaks_us=(),
+        limits=replace(plan.limits, mark_least_s=1e9),
+    )
+
+
+def _steps(seed: int, kind: str, trusted: bool) -> tuple[int | None, bool]:
+    """Steps until the first liar was in quarantine, or ``None``, and whether a liar has changed any value: some get no work."""
+    outcome = run_seed(seed, change=partial(calm, kind=kind, trusted=trusted))
+    if outcome.violation:
+        raise AssertionError(outcome.summary)
+    found: dict[str, int] = outcome.stats["quarantined"]
+    return min(found.values(), default=None), bool(found or outcome.stats["wrong"])
+
+
+def _found(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[str, Any]:
+    """The calculated number follows from the chance 1-(1-pf)^n to be found in n intervals: p of them are audited, and f contain a lie."""
+    results = list(pool.map(partial(_steps, kind=kind, trusted=trusted), range(SEEDS)))
+    samples = [steps for steps, lied in results if lied]
+    found = [steps for steps in samples if steps is not None]
+    rate = LIMITS.audit_trusted_share if trusted else 1.0
+    lies = 1 - (1 - 1 / NOISY_SHARE) ** (INTERVAL * MICROBATCHES) if kind == NOISE else 1.0
+    intervals = 1 if rate * lies == 1 else ceil(log(0.5) / log(1 - rate * lies))
+    return {
+        "bench": "trust",
+        "figure": f"steps_to_quarantine_{kind}{'_trusted' if trusted else ''}",
+        "value": median(found) if found else None,
+        "unit": "steps",
+        "worst": max(found, default=None),
+        "missed": len(samples) - len(found),
+        "without_a_lie": SEEDS - len(samples),
+        "calculated": intervals * INTERVAL,
+        "against": f"the steps after which half of them are calculated to be found: 1-(1-pf)^n with p = {rate:g} and f = {lies:.2g}, "
+        f"in intervals of {INTERVAL} steps. An audit takes some steps more",
+        "samples": samples,
+    }
+
+
+# --- honest PNodes -------------------------------------------------------------------------------------------
+
+
+def honest_session(seed: int) -> tuple[int, str]:
+    """The number of checked results, and the violation, such as an accusation."""
+    outcome = run_seed(
+        seed,
+        change=lambda plan: replace(
+            plan,
+            community=True,
+            trusted=2,
+            scatter=True,
+            memory_share=0.0,
+            recipe=replace(plan.recipe, batch_size=16, microbatches=16),
+        ),
+    )
+    return outcome.stats["recomputed"], outcome.violation
+
+
+def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
+    checked, seeds, violations = 0, 0, []
+    while checked < CHECKED:
+        batch = range(seeds, seeds + 50)
+        for count, violation in pool.map(honest_session, batch):
+            checked += count
+            violations += [violation] if violation else []
+        seeds = batch.stop
+    return {
+        "bench": "trust",
+        "figure": "false_accusations",
+        "value": len(violations),
+        "unit": f"in {checked:,} results",
+        "against": f"{seeds} simulated sessions with crashes, broken links and other faults, without a liar",
+        "goal": 0,
+        "holds": not violations,
+        "samples": violations,
+    }
+
+
+# --- what the checks cost ------------------------------------------------------------------------------------
+
+
+class Unchecked(LocalNetwork):
+    """A community without receipts and audits."""
+
+    main: ClassVar[str] = "dcnr.devtools.bench.unchecked"
+
+
+class Audited(LocalNetwork):
+    """A community that audits everything."""
+
+    main: ClassVar[str] = "dcnr.devtools.bench.audited"
+
+
+@dataclass(slots=True)
+class Spent:
+    """By all processes of a network, for each session."""
+
+    compute: list[float] = field(default_factory=list)
+    """CPU seconds."""
+    sent: list[float] = field(default_factory=list)
+    """Bytes through the loopback interface."""
+
+
+MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 256, "context": 128}
+TRAINED_STEPS, TRAINED_ROWS = 12, 64
+
+
+def _costs(rounds: int) -> Iterator[dict[str, Any]]:
+    spent = {name: Spent() for name in ("none", "receipts", "audits")}
+    with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as stack:
+        home = Path(name)
+        networks = {
+            "none": Unchecked(home / "none", 3, 1, community=True),
+            # One operator certifies all of them, so none may audit another.
+            "receipts": LocalNetwork(home / "receipts", 3, 1, community=True),
+            # No operator certifies these.
+            "audits": Audited(home / "audits", 3, 1, strangers=dict.fromkeys(range(3), "")),
+        }
+        clients = {}
+        for kind, network in networks.items():
+            warn(f"starting the network with {kind}")
+            stack.enter_context(network)
+            clients[kind] = stack.enter_context(connect(network.address))
+        for turn in range(rounds + 1):
+            for kind, network in networks.items():
+                warn(f"round {turn} of {rounds}: {kind}")
+                found = _train(clients[kind], network)
+                if turn:  # The first sessions prepare the data and load the code.
+                    spent[kind].compute.append(found[0])
+                    spent[kind].sent.append(found[1])
+    yield _cost("compute", {kind: each.compute for kind, each in spent.items()}, "CPU seconds")
+    yield _cost("bytes", {kind: each.sent for kind, each in spent.items()}, "bytes on the loopback interface")
+
+
+def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
+    """CPU seconds and bytes of a session, until all its intervals are settled."""
+    from dcnr.data.text import python_corpus
+    from dcnr.devtools.bench.train import loopback
+
+    model = net.create_network(templates.gpt(**MODEL))
+    data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
+    processes = [psutil.Process(child.pid) for child in network.children]
+
+    def used() -> tuple[float, int]:
+        times = [process.cpu_times() for process in processes]
+        return sum(t.user + t.system for t in times), psutil.net_io_counters(pernic=True)[loopback()].bytes_sent
+
+    before = used()
+    net.train(
+        model, data, steps=TRAINED_STEPS, batch_size=TRAINED_ROWS, microbatches=8, optimizer=AdamW(), checkpoint_every=4
+    ).wait(progress=False)
+    after = used()
+    return after[0] - before[0], after[1] - before[1]
+
+
+def _cost(name: str, spent: Mapping[str, list[float]], unit: str) -> dict[str, Any]:
+    """Of receipts, and of audits at the rate of proven PNodes, relative to the same training without both."""
+    none, receipts, audits = (median(spent[kind]) for kind in ("none", "receipts", "audits"))
+    signing, auditing = (receipts - none) / none, (audits - receipts) / none
+    value = signing + LIMITS.audit_floor * auditing
+    return {
+        "bench": "trust",
+        "figure": f"overhead_{name}",
+        "value": round(value, 4),
+        "unit": "share",
+        "receipts": round(signing, 4),
+        "audit_of_everything": round(auditing, 4),
+        "against": f"{unit} of the same training without receipts and audits; {LIMITS.audit_floor:.0%} of the intervals are audited",
+        "goal": COST_GOAL,
+        "holds": value <= COST_GOAL,
+        "samples": dict(spent),
+    }

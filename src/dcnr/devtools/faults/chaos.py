@@ -1,0 +1,118 @@
+"""``dcnr chaos``: causes real faults in the processes of a running ``dcnr up`` and checks that a session survives them.
+
+:mod:`dcnr.devtools.faults.chaos_plan` draws the faults, :mod:`dcnr.devtools.faults.chaos_run` causes them and watches the session, and
+:mod:`dcnr.devtools.faults.chaos_report` evaluates the result.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from dcnr.cli.options import JsonOption
+from dcnr.cli.show.output import EXIT_FAILURE, command, print_json, print_table, say
+from dcnr.devtools.faults.chaos_plan import faults, parse_duration, parse_kinds, windows
+from dcnr.errors import DCNRError, Unavailable, UsageError
+
+if TYPE_CHECKING:
+    from dcnr.devtools.faults.chaos_report import Report
+
+WINDOWS = 2
+"""How many ranges between checkpoints are recomputed and compared, in addition to the last one."""
+
+
+@command
+def chaos(
+    session: Annotated[
+        str, typer.Option(metavar="ID", help="The session to watch: its id, or the beginning of its id.")
+    ],
+    lasting: Annotated[
+        str,
+        typer.Option(
+            "--for", envvar="DCNR_CHAOS_FOR", metavar="DURATION", help="How long to cause faults: 90s, 5m, 1h."
+        ),
+    ] = "5m",
+    kill_every: Annotated[str, typer.Option(metavar="DURATION", help="Average time between faults.")] = "20s",
+    seed: Annotated[int | None, typer.Option(help="The same seed gives the same faults. Default: random.")] = None,
+    kinds: Annotated[
+        str | None,
+        typer.Option(
+            "--faults",
+            envvar="DCNR_CHAOS_FAULTS",
+            metavar="KIND,...",
+            help="Any of kill, stop, restart, partition. Default: all that are possible; partition needs `dcnr up --cuttable`.",
+        ),
+    ] = None,
+    json: JsonOption = False,
+) -> None:
+    """Cause faults in a running network, and check a session.
+
+    Random processes of this machine's `dcnr up` are killed, stopped, restarted and cut off: PNodes, and the orchestrator
+    that owns the session. At the end, random ranges of steps are recomputed in one process and compared bit by bit. Exits
+    with 0 only if the session continued after every fault, no step was lost, and every bit is equal.
+    """
+    # Do this before gRPC is loaded, because this process starts others later.
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    from dcnr.cli.connection import running_networks, warn_of_several
+    from dcnr.cli.processes.recomputing import recompute
+    from dcnr.devtools.faults.chaos_report import COLUMNS
+    from dcnr.devtools.faults.chaos_run import Watch, hand, read_processes
+    from dcnr.roles.client import connect
+    from dcnr.runtime.forks import FORK_SERVERS
+
+    for_s, every_s = parse_duration("--for", lasting), parse_duration("--kill-every", kill_every)
+    seed = secrets.randbelow(1 << 32) if seed is None else seed
+    running = running_networks()
+    if not running:
+        raise Unavailable("`dcnr up` is not running on this machine; chaos only affects processes of that network")
+    warn_of_several(running)
+    note = running[0]
+    processes = read_processes(note.home, note.pid)
+    names = [*(pnode.name for pnode in processes.pnodes), "the owner"]
+    chosen = parse_kinds(kinds, cuttable=bool(processes.switch))
+    planned = faults(seed, for_s=for_s, every_s=every_s, kinds=chosen, victims=len(names))
+    if every_s > for_s or not planned:
+        raise UsageError(
+            f"--kill-every {kill_every} is too long for --for {lasting}: no fault would happen in time (seed {seed}). "
+            f"The first fault comes after {0.5 * every_s:g} to {1.5 * every_s:g} s"
+        )
+    tell = (lambda line: None) if json else say
+    owners = " or ".join(orchestrator.name for orchestrator in processes.orchestrators)
+    with connect(note.address) as net, hand(note.home, note.pid) as striking:
+        run = net.session(session)
+        watch = Watch(net, run, striking, planned, tell)
+        tell(f"seed {seed}: {len(planned)} faults in {for_s:g} s among {', '.join(names)} of the session ({owners})")
+        for fault in planned:
+            tell(f"  at {fault.at_s:6.1f} s  {names[fault.victim]}: {fault.what}")
+        watch.go(for_s, windows(seed, for_s=for_s, count=WINDOWS))
+        report = watch.report
+        if not json:  # Print the table first, because recomputing takes long.
+            print_table(COLUMNS, report.table())
+        with FORK_SERVERS.hold():  # One process loads torch for all ranges.
+            for recorded in watch.recorded:
+                tell(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step} in one process")
+                try:
+                    report.verdicts.append(recompute(net.address, recorded))
+                except DCNRError as error:
+                    report.problems.append(f"steps {recorded.base_step + 1} to {recorded.last_step}: {error}")
+    show(report, {"session": run.id, "seed": seed, "plan": [fault.to_json() for fault in planned]}, json)
+
+
+def show(report: Report, head: dict[str, Any], json: bool) -> None:
+    """Print the result. Raises :class:`typer.Exit` if a step was lost or a bit differs."""
+    complaints = list(report.complaints())
+    if json:
+        print_json(head | report.to_json())
+    else:
+        for verdict in report.verdicts:
+            judged = "equal, bit by bit" if verdict.equal else "DIFFERENT"
+            say(f"steps {verdict.base_step + 1} to {verdict.last_step}: {judged} ({verdict.sha256_network[:16]})")
+        for complaint in complaints:
+            say(f"FAILED: {complaint}")
+        if not complaints:
+            say(f"step {report.step}: the session continued after every fault, no step was lost, every bit is equal")
+    if complaints:
+        raise typer.Exit(EXIT_FAILURE)

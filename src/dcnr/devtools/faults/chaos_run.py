@@ -1,0 +1,309 @@
+"""Causes the faults of ``dcnr chaos`` in real processes and watches the session meanwhile."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import psutil
+
+from dcnr.cli.processes.recomputing import collect
+from dcnr.client.blocking import Client, Run
+from dcnr.config import LIMITS
+from dcnr.devtools.faults.chaos_plan import Fault
+from dcnr.devtools.faults.chaos_report import Report, Row, seconds
+from dcnr.devtools.faults.story import Ended, Newsroom, Work
+from dcnr.errors import DCNRError, Unavailable
+from dcnr.runtime.durable import lock
+from dcnr.runtime.process_start import is_start_of
+from dcnr.runtime.supervisor import PROCESSES
+from dcnr.runtime.switch import cut
+from dcnr.session.events import CheckpointCommitted, Placed, SessionEvent
+from dcnr.trust.recomputation import RecordedSteps
+
+LOCK = "chaos.lock"
+"""A lock file in the home of `dcnr up`, held by the running `dcnr chaos`."""
+POLL_S = 0.05
+CALM_S = 3 * LIMITS.link_grace_s
+"""Time after the last fault in which the network notices it."""
+PATIENCE_S = 120.0
+"""How long the session may take to continue after the last fault, and then to commit a checkpoint."""
+
+Tell = Callable[[str], None]
+
+
+# --- processes ---------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Victim:
+    """A process of ``dcnr up``, as recorded in its home."""
+
+    name: str
+    pid: int
+    started: str | float
+    """See :func:`~dcnr.runtime.process_start.is_start_of`."""
+    ready: bool
+    home: str
+    peer: str
+    address: str
+    parent: int
+
+    def process(self) -> psutil.Process | None:
+        """The process, if it is still the recorded one: no other process may ever get a signal.
+
+        Its start time, the `dcnr up` above it and its command line must match.
+        """
+        try:
+            process = psutil.Process(self.pid)
+            same = is_start_of(self.pid, self.started) and self.parent in (above.pid for above in process.parents()[:2])
+            # One text: a forked process has written it over the words that its server was given.
+            command = " ".join(process.cmdline())
+        except psutil.Error:
+            return None
+        return process if same and "dcnr.cli.main" in command and self.home in command else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Processes:
+    """All processes of a ``dcnr up``."""
+
+    pnodes: list[Victim]
+    orchestrators: list[Victim]
+    switch: str
+    """Address of the relay; empty if PNodes cannot be cut off."""
+
+    def victim(self, number: int, owner: str) -> Victim:
+        """The victim of a fault. ``owner`` is the address of the orchestrator that owns the session, if it is known."""
+        if number < len(self.pnodes):
+            return self.pnodes[number]
+        return next((o for o in self.orchestrators if o.address == owner), self.orchestrators[0])
+
+
+def read_processes(home: Path, parent: int) -> Processes:
+    """Processes of the ``dcnr up`` with process id ``parent``. Raises :class:`Unavailable`."""
+    path = home / PROCESSES
+    try:
+        record = json.loads(path.read_text())
+        if record["parent"] != parent:
+            raise Unavailable(f"{path} belongs to process {record['parent']}, expected `dcnr up`, process {parent}")
+        found = [
+            Victim(
+                name=child["name"],
+                pid=child["pid"],
+                started=child["process_started"] if "process_started" in child else child["process_created"],
+                ready=child["ready"],
+                home=child["home"],
+                peer=child["peer"],
+                address=child["address"],
+                parent=parent,
+            )
+            for child in record["children"]
+        ]
+        switch = str(record["switch"])
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise Unavailable(f"{path} does not list the processes of `dcnr up`: {error!r}") from error
+    orchestrators = [victim for victim in found if victim.name.startswith("orchestrator")]
+    return Processes(
+        pnodes=[victim for victim in found if victim not in orchestrators], orchestrators=orchestrators, switch=switch
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lasting:
+    """A fault that has to be undone at ``until_s``, by the clock of the run."""
+
+    until_s: float
+    victim: Victim
+    cut: socket.socket | None
+    """The connection that keeps the process cut off; ``None`` if it is stopped."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Hand:
+    """Causes faults, and undoes those that last."""
+
+    home: Path
+    parent: int
+    lasting: list[Lasting] = field(default_factory=list)
+
+    def strike(self, fault: Fault, now_s: float, owner: str = "") -> tuple[Victim, str]:
+        """Returns the victim, and why the fault was skipped (empty if it was not). ``owner``: see :meth:`Processes.victim`."""
+        processes = read_processes(self.home, self.parent)
+        victim = processes.victim(fault.victim, owner)
+        process = victim.process()
+        if process is None:
+            return victim, "it was already dead"
+        if not victim.ready:
+            return victim, "it had not restarted yet"
+        if fault.kind == "partition":
+            held = cut(processes.switch, victim.name, victim.address)
+            self.lasting.append(Lasting(until_s=now_s + fault.lasts_s, victim=victim, cut=held))
+            return victim, ""
+        if fault.kind == "stop" and process.status() == psutil.STATUS_STOPPED:
+            return victim, "it was already stopped"
+        number = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP, "restart": signal.SIGTERM}[fault.kind]
+        if fault.kind == "stop":
+            # Register it first, so that the process is continued whatever happens to us in between.
+            self.lasting.append(Lasting(until_s=now_s + fault.lasts_s, victim=victim, cut=None))
+        try:
+            process.send_signal(number)
+            if fault.kind == "restart" and any(victim == one.victim and one.cut is None for one in self.lasting):
+                process.send_signal(signal.SIGCONT)
+        except psutil.NoSuchProcess:
+            return victim, "it was already dead"
+        return victim, ""
+
+    def undo(self, now_s: float = float("inf")) -> list[str]:
+        """Undo the faults whose time is over; returns a line for each."""
+        over = [one for one in self.lasting if one.until_s <= now_s]
+        self.lasting = [one for one in self.lasting if one.until_s > now_s]
+        lines = []
+        for one in over:
+            if one.cut is not None:
+                one.cut.close()
+                lines.append(f"{one.victim.name} can be reached again")
+            elif (process := one.victim.process()) is not None:
+                with suppress(psutil.NoSuchProcess):
+                    process.send_signal(signal.SIGCONT)
+                    lines.append(f"{one.victim.name} continues")
+        return lines
+
+
+@contextmanager
+def hand(home: Path, parent: int) -> Iterator[Hand]:
+    """Undo all remaining faults when the block ends, however it ends. Raises :class:`Unavailable` if another
+    ``dcnr chaos`` works on this network: neither could tell which fault was its own."""
+    with (home / LOCK).open("a") as file:
+        try:
+            lock(file.fileno(), home / LOCK)  # The lock ends with this process, however it ends.
+        except BlockingIOError as error:
+            reason = "another `dcnr chaos` is running on this network: wait until it ends, or end it with Ctrl-C"
+            raise Unavailable(reason) from error
+        made = Hand(home=home, parent=parent)
+        try:
+            yield made
+        finally:
+            made.undo()
+
+
+# --- the run -----------------------------------------------------------------------------------------------
+
+
+class Watch:
+    """Follows the session, causes the faults in time, and collects the ranges to verify."""
+
+    def __init__(self, net: Client, run: Run, striking: Hand, planned: Sequence[Fault], tell: Tell) -> None:
+        info = run.info()
+        if info.state not in ("running", "recovering", "starting"):
+            raise Unavailable(f"session {run.id} is {info.state}: chaos needs a running session")
+        self.report = Report(step=info.step)
+        self.recorded: list[RecordedSteps] = []
+        self._net, self._run, self._hand, self._tell = net, run, striking, tell
+        self._planned = list(planned)
+        self._hosts = frozenset(str(location.peer) for location in info.placement)
+        self._news = Newsroom()
+        self._begun = time.monotonic()
+        self._ended = False
+        self._windows: list[float] = []
+        self._collecting = False
+
+    def go(self, for_s: float, window_times: Sequence[float]) -> None:
+        """Run until the session has continued after the last fault, has ended, or has taken too long."""
+        self._windows = list(window_times)
+        self._news.follow(self._run, self.report.step)
+        # The plan was printed, so carry it out completely, also on a slow machine.
+        while not self._ended and (self._planned or self._now() < for_s):
+            self._strike()
+            self._hear()
+        calm_at = self._now()
+        while self._hand.lasting and not self._ended:
+            self._hear()
+            calm_at = self._now()
+        while not self._ended and self._now() - calm_at < (PATIENCE_S if self.report.waiting else CALM_S):
+            self._hear()
+        # The next checkpoint ends the last range, which was computed during the last faults.
+        self._windows = [self._now()]
+        waiting_since, least = self._now(), self.report.step
+        if not self._ended:
+            self._tell(f"{waiting_since:7.1f} s  waiting for a checkpoint, so that the last steps can be verified")
+        while self._collecting or (self._windows and not self._ended and self._now() - waiting_since < PATIENCE_S):
+            if self.report.step > least and not self._windows:
+                break
+            self._hear()
+        if not self._windows:
+            return
+        try:
+            self._add(self._collect(None))
+        except DCNRError as error:
+            self.report.problems.append(f"the last steps cannot be verified: {error}")
+
+    def _now(self) -> float:
+        return time.monotonic() - self._begun
+
+    def _strike(self) -> None:
+        while self._planned and self._planned[0].at_s <= self._now():
+            fault = self._planned.pop(0)
+            now_s = self._now()
+            # The client follows the session at its owner.
+            victim, skipped = self._hand.strike(fault, now_s, self._net.address)
+            idle = not skipped and victim.name.startswith("pnode") and victim.peer not in self._hosts
+            row = Row(
+                fault=fault, name=victim.name, at_s=now_s, done_before=self.report.step, skipped=skipped, idle=idle
+            )
+            self.report.add(row)
+            remark = f" ({row.remark})" if row.remark else ""
+            self._tell(f"{now_s:7.1f} s  {victim.name}: {fault.what}, after step {row.done_before}{remark}")
+
+    def _hear(self) -> None:
+        """Handle the events that arrive within a moment."""
+        for line in self._hand.undo(self._now()):
+            self._tell(f"{self._now():7.1f} s  {line}")
+        match self._news.next(POLL_S):
+            case Ended(error=error):
+                self._ended = True
+                if not self.report.finished:
+                    self.report.problems.append(f"the session ended: {error or self._run.info().state}")
+            case Work(then=then, result=result, error=error):
+                self._collecting = False
+                if error is None:
+                    then(result)
+                # Otherwise the request met a fault, and the next commit will do.
+            case SessionEvent() as event:
+                for row in self.report.take(self._now(), event):
+                    self._tell(
+                        f"{self._now():7.1f} s  step {self.report.step} is done, {seconds(row.regain_s)} after the "
+                        f"{row.fault.kind} of {row.name}"
+                    )
+                if isinstance(event, Placed):
+                    self._hosts = frozenset(event.vnodes.values())
+                    self._tell(f"{self._now():7.1f} s  all VNodes were placed again, from step {event.base_step}")
+                if isinstance(event, CheckpointCommitted):
+                    self._committed(event.step)
+            case _:
+                pass
+
+    def _committed(self, step: int) -> None:
+        if self._collecting or not self._windows or self._windows[0] > self._now():
+            return
+        self._collecting = True
+        # Collect now, while the previous commit is stored: older ones are deleted as training continues.
+        self._news.work(lambda: self._collect(step), self._add)
+
+    def _collect(self, step: int | None) -> RecordedSteps:
+        """The range from the commit before that of ``step`` (the newest) to it."""
+        if step is None:
+            commits = [commit.step for commit in self._run.files().commits]
+            step = max(commits, default=0)
+        return collect(self._net, self._run, max(0, step - 1), step)
+
+    def _add(self, recorded: RecordedSteps) -> None:
+        self.recorded.append(recorded)
+        passed = [at_s for at_s in self._windows if at_s <= self._now()]
+        del self._windows[: len(passed)]

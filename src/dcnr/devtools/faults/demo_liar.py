@@ -1,0 +1,195 @@
+"""``dcnr demo --liar``: a PNode of a test network gives wrong results, and others catch it.
+
+The network is a community of its own: its founder vouches for one PNode, and the others belong to strangers, one of whom lies. The
+first two train. The other two are kept free until the session is placed, so they have time for audits.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from dcnr.cli.show.output import print_table, say
+from dcnr.client.description import describe
+from dcnr.pnode.audit.misbehaviors import TEXTS
+from dcnr.session.events import (
+    CheckpointCommitted,
+    CheckpointDamaged,
+    Corrected,
+    Finished,
+    Other,
+    Placed,
+    Replaying,
+    SessionEvent,
+    StepDone,
+)
+from dcnr.trust.verdict import FAILED, PASSED
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client, Run
+    from dcnr.trust.recomputation import Verdict
+
+LIAR, TRUSTED = 0, 1
+KIND = "scaled"
+STRANGERS = {LIAR: KIND, 2: "", 3: ""}
+INTERVAL = 10
+"""Steps between two checkpoints."""
+TOLD_EVERY = 10
+"""Steps between two lines with the loss."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Case:
+    """What has become of the liar. ``numbers`` of the PNodes, by id."""
+
+    numbers: Mapping[str, int]
+    auditors: Sequence[str] = ()
+    """Those that proved that it lies."""
+    first_wrong: int = 0
+    returned_to: int = 0
+    accused: list[str] = field(default_factory=list)
+    """Others that were found to be wrong."""
+    passed: int = 0
+    """Audits of the others."""
+    finished: bool = False
+
+    def name(self, peer: str) -> str:
+        return f"PNode {self.numbers[peer]}" if peer in self.numbers else f"PNode {peer[:12]}"
+
+    def names(self, peers: Sequence[str]) -> str:
+        *others, last = sorted(map(self.name, peers))
+        return f"{', '.join(others)} and {last}" if others else last
+
+    def lines(self, event: SessionEvent) -> list[str]:
+        """Take an event into account, and tell it."""
+        match event:
+            case StepDone(step=step, loss=loss):
+                return [f"step {step}, loss {loss:.3f}"] if step % TOLD_EVERY == 0 else []
+            case Placed(vnodes=vnodes, base_step=base):
+                start = f"from step {base + 1} on" if base else "from the initial weights on"
+                return [f"{self.names(sorted(set(vnodes.values())))} train {start}"]
+            case CheckpointCommitted() | CheckpointDamaged():
+                return []
+            case Other(name="audited", values=values):
+                return self._audited(values)
+            case Corrected():
+                self.first_wrong, self.returned_to = event.step, event.first - 1
+                return [
+                    f"everything since step {event.first} is withdrawn, because it depends on what {self.name(event.peer)} has sent"
+                ]
+            case Replaying(first=first, last=last):
+                return [f"steps {first} to {last} are computed again without it"]
+            case Finished():
+                self.finished = True
+        told = describe(event)
+        return [] if told is None else [told]
+
+    def _audited(self, values: Mapping[str, Any]) -> list[str]:
+        peer, first, last, auditors = values["peer"], values["first"], values["last"], values["auditors"]
+        steps = f"step {first}" if first == last else f"steps {first} to {last}"
+        if values["result"] == FAILED:
+            lied = self.numbers.get(peer) == LIAR + 1
+            if not lied:
+                self.accused.append(peer)
+            if self.auditors or not lied:
+                wrong = "was wrong" if first == last else "were wrong"
+                return [f"{self.names(auditors)} found that {steps} of {self.name(peer)} {wrong}{', too' * lied}"]
+            self.auditors = auditors
+            return [
+                f"{self.name(peer)} IS CAUGHT: {self.names(auditors)} have computed {steps} again from what it had received. They agree "
+                "with each other, but not with what it has signed"
+            ]
+        self.passed += values["result"] == PASSED
+        if values["result"] == PASSED:
+            # Afterwards they would only repeat themselves.
+            return [] if self.auditors else [f"{self.names(auditors)} checked {steps} of {self.name(peer)}: correct"]
+        return [f"{steps} of {self.name(peer)} could not be checked: {values['reason'] or 'no other PNode was free'}"]
+
+
+def catch(steps: int, seed: int) -> bool:
+    """Tell the story. Returns ``True`` only if the liar was caught, nobody else was accused, and every bit is that of an honest run."""
+    begun = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="dcnr-demo-") as name:
+        # The founder of this community is nobody else: the key of the user stays out of it.
+        os.environ["XDG_STATE_HOME"] = name
+        case, verdict = _train(Path(name), steps, seed)
+    for line in verdict.hashes():
+        say(line)
+    promises = [
+        (
+            "liar caught",
+            bool(case.auditors),
+            f"at step {case.first_wrong}, by {case.names(case.auditors)}" if case.auditors else "-",
+        ),
+        ("nobody else accused", not case.accused, f"{case.passed} checks of correct results passed"),
+        ("bits of an honest run", verdict.equal, f"steps {verdict.base_step + 1} to {verdict.last_step}"),
+    ]
+    say("")
+    print_table(("promise", "kept", "found"), ((n, "yes" if kept else "NO", found) for n, kept, found in promises))
+    say(f"{time.monotonic() - begun:.0f} s in all")
+    return case.finished and all(kept for _, kept, _ in promises)
+
+
+def _train(home: Path, steps: int, seed: int) -> tuple[Case, Verdict]:
+    from dcnr.cli.processes.recomputing import collect, recompute
+    from dcnr.data.text import python_corpus
+    from dcnr.model import templates
+    from dcnr.roles.client import connect
+    from dcnr.runtime.supervisor import LocalNetwork
+    from dcnr.session.recipe import AdamW
+
+    say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
+    with LocalNetwork(home / "network", 4, 1, strangers=STRANGERS) as local, connect(local.address) as net:
+        say(f"PNode {LIAR + 1} belongs to a stranger. On purpose, it {TEXTS[KIND]}")
+        say(
+            f"PNode {TRUSTED + 1} belongs to the founder of the network, who vouches for it. The others belong to other strangers"
+        )
+        case = Case(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})
+        free = [child.peer for child in local.pnodes[TRUSTED + 1 :]]
+        for peer in free:
+            net.drain(peer)
+        model = net.create_network(templates.gpt(layers=4, dim=128, heads=4, vocab=256, context=64))
+        data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
+        run = net.train(
+            model,
+            data,
+            steps=steps,
+            batch_size=8,
+            microbatches=2,
+            optimizer=AdamW(),
+            checkpoint_every=INTERVAL,
+            seed=seed,
+        )
+        say(
+            f"session {run.id}: {steps} steps. For each step, PNodes sign what they have received and what they have sent"
+        )
+        _follow(net, run, case, free)
+        say(f"computing all {steps} steps again in one process, as an honest run")
+        return case, recompute(local.address, collect(net, run))
+
+
+def _follow(net: Client, run: Run, case: Case, free: Sequence[str]) -> None:
+    """Tell the session's events. ``free``: PNodes that get no work before the first placement."""
+    placed = 0
+    quarantined = set[str]()
+    for event in run:
+        for line in case.lines(event):
+            say(line)
+        if not isinstance(event, Placed):
+            continue
+        placed += 1
+        if placed == 1:
+            for peer in free:
+                net.drain(peer, on=False)
+            say(f"{case.names(free)} have no work, so they check that of others")
+        for node in net.nodes():
+            if node.quarantine and node.descriptor.peer not in quarantined:
+                quarantined.add(node.descriptor.peer)
+                say(
+                    f"{case.name(node.descriptor.peer)} gets no work for {node.quarantine_s / 3600:.0f} h. Its owner is told why"
+                )

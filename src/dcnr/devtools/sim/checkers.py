@@ -1,0 +1,663 @@
+"""Checks the invariants (see docs/internals/simulator.md) at the borders of processes: events, effects, and durable data.
+
+:mod:`dcnr.devtools.sim.worker` checks VersionRule and UpdateOnce, :mod:`dcnr.devtools.sim.client` ClientView, and :mod:`dcnr.devtools.sim.tensors`
+the counts of handles.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from typing import Any
+
+from dcnr.devtools.sim import releases
+from dcnr.devtools.sim.calm import Calm
+from dcnr.devtools.sim.compute import Oracle
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.store import Store
+from dcnr.devtools.sim.timeline import Timeline
+from dcnr.devtools.sim.violation import Violation
+from dcnr.errors import ProtocolError
+from dcnr.flow import Flow, Pause
+from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
+from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
+from dcnr.orchestrator.session.phase import Phase, allowed
+from dcnr.orchestrator.steps.step import done_before
+from dcnr.pnode.fence import FENCE
+from dcnr.pnode.tasks import Backward, Forward, Task, Update
+from dcnr.protocol import messages as m
+from dcnr.protocol.messages import Direction
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.events import KINDS
+from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, manifest_key, object_key
+from dcnr.session.notices import NOTICES
+from dcnr.session.recipe import Recipe
+from dcnr.session.record import Record
+from dcnr.trust.receipts import Account
+
+OnEntry = Callable[[str, int, str], None]
+_ANSWER_US = 1_000_000
+"""After this time without faults, flows that have ended their work are gone. The others have the rest of the calm to go on."""
+
+
+class Watch:
+    """The checkers of all sessions, and invariants of complete processes. Methods raise :class:`Violation`."""
+
+    def __init__(self, world: Timeline, store: Store, calm: Calm, oracles: Sequence[Oracle]) -> None:
+        self._world = world
+        self._calm = calm
+        self.causes = 0
+        """Number of faults so far that may cost a rollback of each affected session. The loss of an owner is not one, because
+        its hosts continue."""
+        self._spared: list[tuple[Process, int, float]] = []
+        """Faults that may cost nothing: the PNode, the number of rollbacks that it would cost otherwise, and until when it is affected."""
+        self.wrong = 0
+        """Number of values that differ from those of the undisturbed run."""
+        self.wrong_at_end = 0
+        """Those in the last commits of the sessions."""
+        self.quarantined: dict[str, int] = {}
+        """PNodes in quarantine by name, with the newest step that was opened before it."""
+        self.corrections = 0
+        """How often a session returned to an older state because of wrong results, or of results that nobody could check."""
+        self.recomputed = 0
+        """Number of states and tensors that auditors have computed again."""
+        self.sessions = [Checkers(world, store, self, oracle) for oracle in oracles]
+        self._by_seed = {oracle.recipe.seed: each for oracle, each in zip(oracles, self.sessions, strict=True)}
+        self._by_id: dict[str, Checkers] = {}
+        self._frames: dict[tuple[str, int, Handle], m.TensorFrame] = {}
+        """Received frames that have not been consumed, by (process, life) and handle."""
+        self._age: dict[Checkers, tuple[float, str]] = {}
+        """Age of a session; that of an older one is smaller."""
+        self._waiting: dict[Checkers, tuple[str, int]] = {}
+        """Sessions that wait for a placement, with the (process, life) of their owner."""
+        self._overtaken: dict[Checkers, Checkers] = {}
+        """Waiting sessions, each with a younger one that waited too and has been placed since."""
+        self._waited: dict[bytes, frozenset[Checkers]] = {}
+        """By log entry: the sessions that waited when its author decided on it, which may be long before it is durable."""
+        self._calm_us = -1
+        self._questions: dict[Flow[object], object] = {}
+        """What flows waited for soon after the end of all sessions and faults."""
+
+    def differs(self, text: str, invariant: str = "Oracle") -> None:
+        """A value is not that of the undisturbed run, which is a violation unless a PNode misbehaves on purpose."""
+        if not self._world.has_liars:
+            raise Violation(invariant, text)
+        self.wrong += 1
+
+    def struck(self, pnode: Process, causes: int, lasts_us: float) -> None:
+        """LiveAndCalm: a fault of a contributor, or of one of two updaters, costs no rollback. It only may if a session comes to depend on
+        the PNode while it is affected."""
+        if causes:
+            self._spared.append((pnode, causes, self._world.now_us + lasts_us))
+            self._charge()
+
+    def _charge(self) -> None:
+        self._spared = [spared for spared in self._spared if self._world.now_us < spared[2]]
+        affected = {pnode.peer for pnode, _, _ in self._spared}
+        needed = {peer for peer in affected if any(each.needs(peer, affected) for each in self.sessions)}
+        self.causes += sum(causes for pnode, causes, _ in self._spared if pnode.peer in needed)
+        self._spared = [spared for spared in self._spared if spared[0].peer not in needed]
+
+    def of(self, session: str) -> Checkers:
+        """Those of a session that has a record."""
+        if session not in self._by_id:
+            raise Violation("LogLinear", f"there is no session {session}")
+        return self._by_id[session]
+
+    def created(self, key: str, data: bytes) -> None:
+        """A create became durable."""
+        if key.endswith("/record.json"):
+            session, record = SessionId(key.split("/")[1]), Record.from_bytes(data)
+            checkers = self._by_seed.get(record.recipe.seed)
+            if checkers is None or checkers in self._age:
+                raise Violation("LogLinear", f"a second session {session} has the recipe of seed {record.recipe.seed}")
+            self._by_id[session] = checkers
+            self._age[checkers] = record.age
+        elif "/log/" in key:
+            session = SessionId(key.split("/")[1])
+            checkers = self.of(session)
+            checkers.session = session
+            checkers.created(key, data)
+            self._charge()
+            self._calm.entry(session, checkers.log[-1], checkers.oracle.recipe)
+            self._waits_no_more(checkers, self._waited.pop(data, frozenset()))
+
+    # --- the older first -----------------------------------------------------------------------------------
+
+    def _waits(self, process: Process, checkers: Checkers) -> None:
+        """OlderFirst: of two sessions that wait at one orchestrator, the older one is placed first if both could be."""
+        other = self._overtaken.pop(checkers, None)
+        # The owner remembers a refusal for up to 1.5 times this long, by its own clock and from when it arrives.
+        refused_us = self._world.limits.recover_wait_s * 1.6e6
+        was_refused = self._world.now_us - checkers.refused_us <= refused_us
+        alike = other is not None and _fits_instead(checkers.oracle.recipe, other.oracle.recipe)
+        if other is not None and alike and not was_refused and other not in self._waiting:
+            raise Violation(
+                "OlderFirst", f"session {checkers.session} waits while the younger {other.session} is placed"
+            )
+        self._waiting[checkers] = (process.name, process.life)
+
+    def _waits_no_more(self, checkers: Checkers, waited: Collection[Checkers]) -> None:
+        """The session was placed, has ended, or has a new owner. ``waited``: the sessions that waited when this was decided."""
+        where = self._waiting.pop(checkers, None)
+        self._overtaken.pop(checkers, None)
+        for other, there in self._waiting.items():
+            older = other in waited and self._age[other] < self._age[checkers]
+            if where == there and checkers.log[-1].kind in PLACING and older:
+                self._overtaken[other] = checkers
+
+    # --- processes -----------------------------------------------------------------------------------------
+
+    def phase(self, session: str, old: Phase, new: Phase) -> None:
+        """PhaseOrder: the phase of a session changes as its table says."""
+        if not allowed(old, new):
+            raise Violation("PhaseOrder", f"session {session} is {new} after {old}")
+
+    def durable_entry(self, key: str, tell: OnEntry) -> None:
+        if "/log/" in key:
+            session = key.split("/")[1]
+            log = self.of(session).log
+            tell(session, len(log), log[-1].kind.value)
+
+    def deleted(self, key: str) -> None:
+        session = key.split("/")[1] if key.startswith("sessions/") else SERVING
+        if not is_temporary(session) and not session.endswith(SHARED):
+            self.of(session).deleted(key)
+
+    def event(self, process: Process, event: Event) -> None:
+        if not isinstance(event, Received):
+            if isinstance(event, Shutdown) and process.role == "pnode":
+                self._calm.told_to_end(process)
+            return
+        message = event.message
+        if isinstance(message, m.TensorFrame):
+            self._frames[process.name, process.life, message.tensor.handle] = message
+        elif isinstance(message, m.Done | m.ReportBatch) and process.role == "orchestrator":
+            if not is_temporary(message.session):
+                for done in (message,) if isinstance(message, m.Done) else message.done:
+                    self.of(message.session).done(done)
+        elif isinstance(message, m.Receipt) and message.session.startswith(AUDIT):
+            account = Account.from_bytes(message.receipt.body)
+            self.recomputed += len(account.states) + sum(map(len, account.sent.values()))
+        elif isinstance(message, m.MoveRefused):
+            self._calm.move_refused(process, message.session)
+        elif isinstance(message, m.Drain):
+            self._calm.drain(process, on=message.on)
+
+    def effect(self, process: Process, effect: Effect) -> None:
+        match effect:
+            case Send(message=m.Heartbeat() as beat):
+                self._calm.heartbeat(process, beat)
+            case Send(message=m.ServeModel()):
+                pass  # The weights of a release belong to no session.
+            case Send(message=message):
+                session = getattr(message, "session", SERVING)
+                if not is_temporary(session):
+                    self.of(session).sent(process, message)
+                    self._calm.sent(process, message)
+            case StoreCreate(key=key, data=entry) if "/log/" in key:
+                self._waited.setdefault(entry, frozenset(self._waiting))
+            case Compute(what=Forward() | Backward() as task):
+                self._consumed(process, task)
+            case Emit(kind=kind, data=data) if process.role == "orchestrator" and (wrong := _untyped(kind, data)):
+                raise Violation("ClientView", f"event {kind}: {wrong}")
+            case Emit(kind="corrected"):
+                self.causes += 1  # A PNode has lost what its auditor needs.
+                self.corrections += 1
+            case Emit(kind="waiting", session=session, data=data) if session is not None:
+                if not data["reason"]:
+                    raise Violation("ClientView", f"session {session} waits without a reason")
+                self._waits(process, self.of(session))
+            case Emit(kind="command_refused", data=data) if data["reason"].startswith("it is not an orchestrator"):
+                # A failed attempt to connect was reported after the link had been opened from the other end.
+                if all(p.peer != data["peer"] for p in self._world.processes if p.role == "orchestrator"):
+                    raise Violation("CommandFence", f"{data['peer']} commands {process.name}")
+            case Emit(kind="command_refused" | "charter_refused", data=data):
+                raise Violation(
+                    "CommandFence", f"{process.name} does not obey an orchestrator of the charter: {data['reason']}"
+                )
+            case Emit(kind="quarantined", data=data) if process.role == "orchestrator":
+                self._quarantined(data["peer"], data["reason"])
+            case Emit(kind="move_given_up", session=session) if session is not None:
+                self._calm.move_given_up(session)
+            case Respond(message=m.EventRecord(kind="step_done") as record):
+                self.of(record.session).told(int(json.loads(record.data)["step"]))
+
+    def _quarantined(self, peer: str, reason: str) -> None:
+        """Honest: nobody who computes correctly is accused."""
+        accused = next(process for process in self._world.processes if process.peer == peer)
+        if not accused.misbehave:
+            raise Violation("Honest", f"{accused.name} is in quarantine: {reason}")
+        opened = max((checkers.opened for checkers in self.sessions), default=0)
+        self.quarantined.setdefault(accused.name, opened)
+
+    def _consumed(self, process: Process, task: Forward | Backward) -> None:
+        """FrameFence: every frame that a task consumes was meant for exactly this session's instance of this process."""
+        segment = task.segment
+        if isinstance(task, Forward):
+            if not task.training:
+                return
+            refs = dict(zip(segment.in_edges, task.inputs, strict=False))
+            direction = Direction.FORWARD
+        else:
+            refs = dict(zip(segment.grads_in, task.grads, strict=True))
+            direction = Direction.BACKWARD
+        assert process.executor is not None
+        oracle = process.executor.oracle_of(task)
+        assert oracle is not None
+        checkers = self._by_seed[oracle.recipe.seed]
+        current = checkers.ticket.get((process.name, process.life), 0)
+        for edge, ref in refs.items():
+            frame = self._frames.pop((process.name, process.life, ref.handle), None)
+            if frame is None:
+                continue
+            if frame.session != checkers.session:
+                raise Violation("FrameFence", f"{frame} is consumed in session {checkers.session}")
+            if (frame.edge, frame.direction, frame.step, frame.microbatch) != (
+                edge,
+                direction,
+                task.step,
+                task.microbatch,
+            ):
+                raise Violation("FrameFence", f"{frame} is consumed as {edge} {task.step}/{task.microbatch}")
+            if frame.target_incarnation != process.incarnation:
+                raise Violation("FrameFence", f"a frame for {frame.target_incarnation} is consumed")
+            if frame.target_instance != current or frame.source_instance != current:
+                raise Violation(
+                    "FrameFence",
+                    f"a frame from instance {frame.source_instance} to {frame.target_instance} is consumed in {current}",
+                )
+
+    def computing(self, process: Process, task: Task) -> None:
+        """A task has finished successfully."""
+        if isinstance(task, Update):
+            versions = self._by_seed[task.recipe.seed].versions
+            for vnode, _ in task.states:
+                versions[vnode] = max(versions.get(vnode, 0), task.step)
+
+    def updated(self, session: SessionId, step: int) -> None:
+        """A process for complete models has updated one."""
+        versions = self.of(session).versions
+        for vnode in self.of(session).oracle.kernels.updated:
+            versions[vnode] = max(versions.get(vnode, 0), step)
+
+    def held(self, process: Process) -> None:
+        if process.table.held_bytes > process.capabilities.memory_bytes:
+            raise Violation(
+                "BoundedConserved", f"{process.table.held_bytes} bytes held of {process.capabilities.memory_bytes}"
+            )
+
+    def calm(self, since_us: int) -> None:
+        """All sessions have ended, and there was no fault since then."""
+        if since_us != self._calm_us and self._world.now_us >= since_us + _ANSWER_US:
+            self._calm_us = since_us
+            self._questions = {flow: _question(flow) for _, flow in self._flows()}
+
+    def _flows(self) -> list[tuple[Process, Any]]:
+        return [(p, flow) for p in self._world.live_processes() for flow in getattr(p.machine, "flows", ())]
+
+    def unanswered(self) -> list[tuple[Process, Any]]:
+        """Flows that still wait for what they waited for when the calm began. The answer may be on its way."""
+        return [
+            (process, flow)
+            for process, flow in self._flows()
+            if self._questions.get(flow) is (question := _question(flow)) and not isinstance(question, Pause)
+        ]
+
+    def at_end(self) -> None:
+        """Called after the end of all sessions, when nothing happens any more."""
+        wrong = self.wrong
+        for checkers in self.sessions:
+            for base in checkers.fold.commits[-1:]:
+                checkers.restorable(base)
+                self.wrong_at_end = self.wrong - wrong
+            kept = [p.name for p in self._world.live_processes() if any(s == checkers.session for s, _ in p.guarded)]
+            told = (
+                checkers.fold.state == "finished"
+                and checkers.acquires == 1
+                and all(p.boot == 1 for p in self._world.processes)
+            )
+            if kept and told:
+                raise Violation("ShelfBounded", f"{kept} keep states of session {checkers.session}, which is finished")
+        for process, flow in self.unanswered():
+            raise Violation(
+                "BoundedConserved", f"{process.name} waits in {flow.__qualname__} for an answer that does not come"
+            )
+        for process in self._world.live_processes():
+            held = process.table.live()
+            if held:
+                raise Violation("BoundedConserved", f"{process.name} still holds {held[:5]} ({len(held)} in all)")
+
+
+def _fits_instead(older: Recipe, younger: Recipe) -> bool:
+    """Whether the older of two simulated sessions of one model needs no more memory than the younger."""
+    return older.rows == younger.rows and older.delay <= younger.delay
+
+
+def _question(flow: Any) -> object:
+    """What a flow waits for."""
+    while isinstance(flow, Coroutine):
+        flow = flow.cr_await  # type: ignore[attr-defined]
+    return flow.gi_frame.f_locals["self"]
+
+
+class Checkers:
+    """One session's invariants. Methods raise :class:`Violation`."""
+
+    def __init__(self, world: Timeline, store: Store, watch: Watch, oracle: Oracle) -> None:
+        self._world = world
+        self._store = store
+        self._watch = watch
+        self.oracle = self._oracle = oracle
+        self.log: list[Entry] = []
+        self.fold = Fold()
+        self.session: SessionId | None = None
+        """Since it has a log."""
+        self.manifests: dict[Sha256, Manifest] = {}
+        self.rollbacks = 0
+        self._told = 0
+        """The newest step that was reported to clients."""
+        self._begun = 0
+        """The newest step that was begun in the current placement, or its base."""
+        self.moves = 0
+        self.marks_used = 0
+        """Rollbacks to a state that only PNodes had."""
+        self._no_room = 0
+        """Number of tickets that were refused because another session uses the memory. Each costs a placement, but no step."""
+        self.refused_us = -math.inf
+        """When a PNode last refused the session. It is not asked again for some time."""
+        self._acquires: dict[int, Entry] = {}
+        self._placements: dict[int, Fold] = {}
+        self._accepted_epoch: dict[str, int] = {}
+        self.ticket: dict[tuple[str, int], int] = {}
+        """(process, life) to the instance of the newest ticket it acknowledged."""
+        self._open: dict[tuple[int, int], set[int]] = {}
+        self._open_of = 0
+        self._done_before: dict[int, frozenset[int]] = {}
+        self.opened = 0
+        """The newest step that was opened."""
+        self.versions: dict[VNodeId, int] = {}
+        self._gathered = 0
+        """The newest placement whose updaters were asked for weights."""
+        self._working = 0
+        """The newest placement whose updaters have published weights, so that microbatches were handed out."""
+
+    def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
+        """Whether the loss of a PNode may cost a rollback, while these are affected by faults."""
+        fold = self.fold
+        if not fold.contributed:
+            return True
+        updaters = {spot.peer for spot in (*fold.placement.values(), *fold.twins.values())}
+        if self._working != fold.instance:
+            return peer in updaters or any(peer == keeper.peer for each in fold.keepers.values() for keeper in each)
+        return peer in updaters and updaters.issubset(affected)
+
+    # --- the log and the store -----------------------------------------------------------------------------
+
+    def created(self, key: str, data: bytes) -> None:
+        """An entry became durable."""
+        number = int(key.rsplit("/", 1)[-1])
+        if number != len(self.log) + 1:
+            raise Violation("LogLinear", f"entry {number} became durable after entry {len(self.log)}")
+        try:
+            entry = Entry.from_bytes(data)
+            if entry.index != number:
+                raise ProtocolError(f"entry {number} says it is {entry.index}")
+            after = fold(self.fold, entry)
+        except ProtocolError as error:
+            raise Violation("LogLinear", str(error)) from error
+        if entry.kind is not Kind.ACQUIRE:
+            newest = self._acquires[max(self._acquires)] if self._acquires else None
+            if newest is None or newest.author != entry.author or int(entry.epoch) != int(newest.index):
+                raise Violation("LogLinear", f"entry {number} ({entry.kind}) is not by the owner of the newest Acquire")
+        self.log.append(entry)
+        before, self.fold = self.fold, after
+        match entry.kind:
+            case Kind.ACQUIRE:
+                self._acquires[entry.index] = entry
+                if before.owner != entry.author:  # It cannot know of steps that an earlier rollback has withdrawn.
+                    self._told = min(self._told, self._begun)
+            case Kind.PLACE | Kind.ROLLBACK | Kind.MOVE:
+                self._placed(entry)
+            case Kind.COMMIT:
+                self._committed(before, entry)
+
+    def _placed(self, entry: Entry) -> None:
+        if entry.kind is Kind.ROLLBACK:
+            self.rollbacks += 1
+            causes = self._watch.causes + self._no_room
+            # A PNode that misbehaves may have less memory than it announced, and what it has done is undone when it is found.
+            if self.rollbacks > causes and not self._world.has_liars:
+                raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
+        if entry.kind is Kind.MOVE:
+            self.moves += 1
+            # After a wrong result, steps that were told are computed again.
+            if self.fold.base.step < self._told and not self._world.has_liars:
+                raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.fold.base.step}")
+        missing = [v for v in self._oracle.network.order if v not in self.fold.placement]
+        if missing:
+            raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
+        if self.fold.base.manifest is not None and self.fold.base.manifest not in self.manifests:
+            self._marked(self.fold.base)
+        self._placements[entry.index], self._begun = self.fold, self.fold.base.step
+
+    def _marked(self, base: Base) -> None:
+        """Check that an uncommitted base is newer than every commit, and that PNodes have its states, equal to the oracle's."""
+        assert self.session is not None
+        assert base.manifest is not None
+        data = self._store.objects.get(manifest_key(self.session, base.manifest))
+        if data is None or base.step <= self.fold.newest().step:
+            raise Violation("CheckpointAtomic", f"base {base} is no commit and no newer manifest")
+        try:
+            manifest = Manifest.from_bytes(data, base.manifest)
+        except ProtocolError as error:
+            raise Violation("CheckpointAtomic", str(error)) from error
+        newest = self.fold.newest()
+        for vnode in self._oracle.kernels.stateful:
+            version = self._oracle.version(vnode, base.step)
+            right = self._oracle.stored(vnode, base.step).to_bytes()
+            stored = manifest.states.get(vnode)
+            if stored is None:
+                if vnode in self._oracle.kernels.updated:
+                    raise Violation("CheckpointAtomic", f"base {base} has no state of {vnode}")
+                continue
+            # A VNode that is never updated may have the object of the release with which the session began.
+            released = () if vnode in self._oracle.kernels.updated else (releases.weights(self._oracle)[vnode],)
+            if (
+                stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (right, *released))
+                or stored.version != version
+            ):
+                self._watch.differs(f"state of {vnode} in base {base} is not the oracle's")
+            key = (self.session, stored.sha256)
+            having = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
+            if vnode in self._oracle.kernels.updated and not having:
+                raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
+            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.fold.keepers.get(vnode, ())}
+            for process in self._world.live_processes():
+                if (process.peer, process.incarnation) in keepers and process not in having:
+                    raise Violation(
+                        "CheckpointAtomic", f"{process.name} has deleted the state of {vnode} of base {base}"
+                    )
+        if manifest.losses != tuple((t, self._oracle.loss(t)) for t in range(newest.step + 1, base.step + 1)):
+            self._watch.differs(f"losses of base {base} are {manifest.losses}")
+        self.marks_used += 1
+
+    @property
+    def acquires(self) -> int:
+        """Number of owners of the session so far."""
+        return len(self._acquires)
+
+    def _committed(self, before: Fold, entry: Entry) -> None:
+        """Check that all objects of a commit exist, are undamaged, and equal the oracle's."""
+        assert self.session is not None
+        base = self.fold.commits[-1]
+        assert base.manifest is not None
+        objects = self._store.objects
+        data = objects.get(manifest_key(self.session, base.manifest))
+        if data is None:
+            raise Violation("CheckpointAtomic", f"Commit({base.step}) names a manifest that is not stored")
+        try:
+            manifest = Manifest.from_bytes(data, base.manifest)
+        except ProtocolError as error:
+            raise Violation("CheckpointAtomic", str(error)) from error
+        self.manifests[base.manifest] = manifest
+        self.restorable(base)
+        for vnode, stored in manifest.states.items():
+            moved = vnode in self._oracle.kernels.updated
+            if moved and stored.instance != before.instance:
+                raise Violation(
+                    "CheckpointAtomic",
+                    f"{vnode} of Commit({base.step}) is of instance {stored.instance}, not {before.instance}",
+                )
+        previous = before.newest()
+        if manifest.previous is not None and manifest.previous not in self.manifests:
+            raise Violation("CheckpointAtomic", f"manifest {base.step} names an unknown previous one")
+        steps = [s for s, _ in manifest.losses]
+        if manifest.previous == previous.manifest and steps != list(range(previous.step + 1, base.step + 1)):
+            raise Violation("CheckpointAtomic", f"manifest {base.step} after {previous.step} has losses of {steps}")
+        for step, loss in manifest.losses:
+            if loss != self._oracle.loss(step):
+                self._watch.differs(f"loss of step {step} in a manifest is {loss!r}, not {self._oracle.loss(step)!r}")
+
+    def restorable(self, base: Base) -> None:
+        """Check that all objects of a commit, except those damaged by a fault, exist and equal the oracle's states."""
+        assert self.session is not None
+        assert base.manifest is not None
+        manifest = self.manifests[base.manifest]
+        if sorted(manifest.states) != sorted(self._oracle.kernels.stateful):
+            raise Violation("CheckpointAtomic", f"manifest {base.step} has states of {sorted(manifest.states)}")
+        for vnode, stored in manifest.states.items():
+            key = object_key(self.session, stored.sha256)
+            if key in self._store.damaged:
+                continue
+            data = self._store.objects.get(key)
+            if data is None or hashlib.sha256(data).hexdigest() != stored.sha256:
+                raise Violation("CheckpointAtomic", f"state of {vnode} in Commit({base.step}) is missing or damaged")
+            version = self._oracle.version(vnode, base.step)
+            right = self._oracle.stored(vnode, base.step).to_bytes()
+            if data != right or stored.version != version:
+                self._watch.differs(f"state of {vnode} in Commit({base.step}) is not the oracle's: {data!r}")
+
+    def deleted(self, key: str) -> None:
+        """Check that no object of a valid commit or of the base is deleted, unless the session is."""
+        assert self.session is not None
+        if self.fold.state == "deleted":
+            return
+        for base in (*self.fold.commits, self.fold.base):
+            if base.manifest is None or base.manifest not in self.manifests:
+                continue
+            names = {object_key(self.session, s.sha256) for s in self.manifests[base.manifest].states.values()}
+            if key in names or key == manifest_key(self.session, base.manifest):
+                raise Violation("CheckpointAtomic", f"{key} of Commit({base.step}) is deleted")
+
+    # --- processes -----------------------------------------------------------------------------------------
+
+    def done(self, message: m.Done) -> None:
+        """Called when an orchestrator receives a message."""
+        if message.instance == self._open_of:
+            done = self._open.get((message.step, message.microbatch))
+            if done is not None:
+                done |= {message.segment, *self._done_before.get(message.segment, ())}
+                if len(done) == len(self._done_before):
+                    del self._open[message.step, message.microbatch]
+
+    def told(self, step: int) -> None:
+        """Called when a step is reported to a client as done."""
+        self._told = max(self._told, step)
+        behind = [v for v in self._oracle.kernels.updated if self.versions.get(v, 0) < step]
+        if behind:
+            raise Violation("ClientView", f"StepDone({step}) while {behind} have not updated")
+
+    def sent(self, process: Process, message: Any) -> None:
+        for each in message.reports() if isinstance(message, m.ReportBatch) else (message,):
+            self._named(each)
+            self._sent(process, each)
+
+    def _named(self, message: Any) -> None:
+        """Check that the log entries to which a message refers are durable."""
+        epoch = getattr(message, "epoch", None)
+        if epoch is not None and epoch not in self._acquires:
+            raise Violation("LogLinear", f"{type(message).__name__} names epoch {epoch}, no durable Acquire")
+        for name in ("instance", "source_instance", "target_instance"):
+            instance = getattr(message, name, None)
+            if instance is not None and instance not in self._placements and not isinstance(message, m.Adopted):
+                raise Violation("LogLinear", f"{type(message).__name__} names {name} {instance}, not durable")
+
+    def _sent(self, process: Process, message: Any) -> None:
+        oracle = self._oracle
+        if isinstance(message, m.OpenMicrobatch | m.Work):
+            self._begun = max(self._begun, message.step)
+        match message:
+            case m.TensorFrame():
+                oracle.state(message.step)
+                key = (message.edge, message.direction, message.step, message.microbatch)
+                if message.tensor.digest != oracle.tensors[key]:
+                    self._watch.differs(f"frame {key} carries {message.tensor.digest}, not {oracle.tensors[key]}")
+            case m.Loss():
+                oracle.state(message.step)
+                expected = oracle.losses[message.vnode, message.step, message.microbatch]
+                if message.loss != expected:
+                    self._watch.differs(f"{message} is not {expected!r}")
+            case m.StepSummaries():
+                oracle.state(message.step)
+                for s in message.summaries:
+                    if s.grad_sq != oracle.grad_squares[s.vnode, message.step]:
+                        self._watch.differs(f"{s} of step {message.step} is not the oracle's")
+            case m.StepClose():
+                oracle.state(message.step)
+                if message.grad_scale != oracle.scales[message.step]:
+                    self._watch.differs(
+                        f"StepClose({message.step}) has {message.grad_scale!r}, not {oracle.scales[message.step]!r}",
+                    )
+            case m.TicketAnswer(accepted=True):
+                self._accepted(process, message)
+            case m.TicketAnswer(missing_bytes=missing):
+                self.refused_us = self._world.now_us
+                # Another session may have used the memory meanwhile. With a single session, no PNode may get more than fits.
+                no_room = missing > 0 or bool(self._oracle.recipe.gradient_bits)  # It updates one model at a time.
+                self._no_room += no_room and len(self._watch.sessions) > 1
+            case m.OpenMicrobatch():
+                self._opened(message)
+            case m.Work(epoch=epoch) if epoch == self.fold.epoch and self._gathered == self.fold.instance:
+                self._working = self.fold.instance
+            case m.Gather(instance=instance):
+                self._gathered = instance
+            case m.SnapshotAt(guard=guard) if guard and self.fold.two_updaters and message.epoch == self.fold.epoch:
+                raise Violation("LiveAndCalm", f"a mark of step {message.step} is taken while there are two updaters")
+
+    def _accepted(self, process: Process, answer: m.TicketAnswer) -> None:
+        """CommandFence: an acknowledged epoch is already in the home, and never decreases, also across restarts."""
+        highest = self._accepted_epoch.get(process.name, 0)
+        if answer.epoch < highest:
+            raise Violation("CommandFence", f"epoch {answer.epoch} is accepted after {highest}")
+        self._accepted_epoch[process.name] = answer.epoch
+        fence = json.loads(process.home.get(FENCE, b"{}")).get(answer.session)
+        if fence is None or fence[0] < answer.epoch or fence[2] < answer.instance:
+            raise Violation(
+                "CommandFence",
+                f"epoch {answer.epoch}, instance {answer.instance} acknowledged, but the home has {fence}",
+            )
+        self.ticket[process.name, process.life] = answer.instance
+
+    def _opened(self, message: m.OpenMicrobatch) -> None:
+        """BoundedConserved: never more open microbatches than the window."""
+        if message.instance != self._open_of:
+            self._open_of, self._open = message.instance, {}
+            placement = {v: str(s.peer) for v, s in self._placements[message.instance].placement.items()}
+            self._done_before = done_before(self._oracle.network.segments(placement))
+            self._ever: set[tuple[int, int]] = set()
+        key = (message.step, message.microbatch)
+        self.opened = max(self.opened, message.step)
+        if key not in self._ever:
+            self._ever.add(key)
+            self._open[key] = set()
+        window = self._placements[message.instance].window
+        if len(self._open) > window:
+            raise Violation("BoundedConserved", f"{len(self._open)} microbatches are open in a window of {window}")
+
+
+def _untyped(kind: str, data: Mapping[str, Any]) -> str:
+    """What is wrong with an event of an orchestrator; '' = it has a class, or fits its row of the table."""
+    return "" if kind in KINDS else NOTICES[kind].problem(data) if kind in NOTICES else "it is not in the table"

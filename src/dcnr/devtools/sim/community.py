@@ -1,0 +1,100 @@
+"""The simulated processes as a community: its orchestrators sign epochs, PNodes obey no others, and all find each other by gossip. Signatures are hashes, which is
+fast and enough where nobody forges them."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Any
+
+from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from dcnr.devtools.sim.process import Start
+from dcnr.ids import PeerId, Sha256
+from dcnr.membership.community import ORCHESTRATOR, Community
+from dcnr.membership.gossip import Presence
+from dcnr.membership.identity import RECORD, PeerRecord, sign
+from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.community.admissions import member_key
+from dcnr.orchestrator.community.operators import certificate_key
+from dcnr.trust.charter import Charter, Charters, id_of
+from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, Certificate
+
+_GOVERNOR = "a" * 64
+
+
+class Signer:
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+
+    def sign(self, data: bytes) -> bytes:
+        return _signature(self.key, data)
+
+
+ORCHESTRATORS = Signer(b"o" * 32)
+"""The key of all orchestrators."""
+OPERATORS = tuple(Signer(bytes([number]) * 32) for number in range(8))
+"""Each certifies one PNode."""
+
+
+def _signature(key: bytes, data: bytes) -> bytes:
+    return hashlib.blake2b(key + data, digest_size=16).digest()
+
+
+def verify(key: bytes, signature: bytes, data: bytes) -> bool:
+    return _signature(key, data) == signature
+
+
+CHARTER = Charter(
+    name="simulated",
+    keys=(_GOVERNOR,),
+    orchestrators=(ORCHESTRATORS.key.hex(),),
+    operators=tuple(operator.key.hex() for operator in OPERATORS),
+    open=True,
+).to_bytes()
+
+
+def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
+    """Objects of the store by which each of these PNodes has another trusted operator."""
+    found = {}
+    for number, (peer, operator) in enumerate(zip(peers, OPERATORS, strict=False), start=1):
+        certificate = Certificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
+        signed = sign(operator, CERTIFICATE, certificate.to_bytes())
+        parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}
+        found[certificate_key(number)] = json_bytes(parts)
+    return found
+
+
+def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
+    """Objects of the store with the keys of PNodes, as if they had joined."""
+    return {member_key(peer): f"{signer_of(peer).key.hex()} ".encode() for peer in peers}
+
+
+def member(start: Start) -> dict[str, Any]:
+    """What makes a PNode a member."""
+    return _member(start, "pnode", signer_of(start.peer))
+
+
+def signer_of(pnode: PeerId) -> Signer:
+    return Signer(hashlib.blake2b(pnode.encode(), digest_size=32).digest())
+
+
+def orchestrator(start: Start) -> dict[str, Any]:
+    return {**_member(start, ORCHESTRATOR, ORCHESTRATORS), "signer": ORCHESTRATORS}
+
+
+def _member(start: Start, role: str, signer: Signer) -> dict[str, Any]:
+    charters = Charters(id_of(CHARTER), lambda payload: (payload, frozenset({_GOVERNOR})))
+    charters.offer((CHARTER,))
+    record = PeerRecord(
+        peer=start.peer,
+        incarnation=start.incarnation,
+        sequence=1,
+        role=role,
+        addresses=(start.address,),
+        certificate=Sha256(""),
+        community=charters.community,
+        version_min=PROTOCOL_VERSION_MIN,
+        version_max=PROTOCOL_VERSION_MAX,
+    )
+    presence = Presence(record=sign(signer, RECORD, record.to_bytes()), signer=signer, remembered=None)
+    return {"community": Community(charters, verify), "presence": presence}

@@ -1,0 +1,346 @@
+"""Replaces arithmetic by hash chains. The digests depend on everything on which the real kernels depend.
+
+A digest represents the bits of a tensor. There is one formula per VNode and none per segment, so that digests do not depend
+on the split of the network. :class:`Kernels` has these formulas. The simulated worker uses them task by task, and the
+:class:`Oracle` in one loop.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dcnr.ids import DatasetId, VNodeId
+from dcnr.model.graph import json_bytes
+from dcnr.model.metrics import classifier, top_k
+from dcnr.model.network import Network, VNodeInfo
+from dcnr.protocol.messages import Direction
+from dcnr.session.columns import reading
+from dcnr.session.recipe import Recipe, grad_scale, step_loss
+from dcnr.session.rows import microbatch_rows
+
+Digest = str
+NAN = "~"
+"""The first character of digests of tensors with NaN, and of nothing else."""
+
+
+def digest(*parts: object) -> Digest:
+    """32 hexadecimal characters that depend on every part and on their order. What is computed from NaN is NaN."""
+    text = "\x1f".join(map(str, parts))
+    found = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+    return NAN + found[1:] if NAN in text else found
+
+
+def total(parts: Sequence[Digest]) -> Digest:
+    """A sum that is neither associative nor commutative, so that it depends on the order."""
+    total = parts[0]
+    for part in parts[1:]:
+        total = digest("sum", total, part)
+    return total
+
+
+def spread(value: Digest, exponent: float) -> float:
+    """A float between 10**-exponent and 10**exponent, so that the order of a float sum shows in its last bits."""
+    if NAN in value:
+        return math.nan
+    share = int(value[:12], 16) / 16**12
+    return float((1.0 + int(value[12:20], 16) / 16**8) * 10.0 ** ((2.0 * share - 1.0) * exponent))
+
+
+def rows_digest(dataset: DatasetId, split: str, rows: Sequence[int], column: str) -> Digest:
+    """A column of rows of the dataset. It is as long as a sha256, since receipts name it."""
+    return 2 * digest("rows", dataset, split, column, *rows)
+
+
+@dataclass(slots=True)
+class State:
+    """A VNode's weights, optimizer state and gradient sums in the compute worker."""
+
+    vnode: VNodeId
+    weights: Digest
+    version: int
+    earlier: Digest = ""
+    """With a delay, the weights that the next step reads."""
+    sums: dict[VNodeId, tuple[int, list[Digest]]] = field(default_factory=dict)
+    """Per use: the step, and one digest per microbatch in the order added."""
+    oracle: Oracle | None = field(default=None, repr=False, compare=False)
+    """Its session's, while a worker holds it."""
+
+    def to_bytes(self) -> bytes:
+        """The state object: tensors only, so two VNodes of equal weights have equal bytes."""
+        return json_bytes(
+            {"weights": self.weights, "version": self.version} | ({"earlier": self.earlier} if self.earlier else {})
+        )
+
+
+class Kernels:
+    """The formulas of one network."""
+
+    def __init__(self, network: Network, seed: int) -> None:
+        self.network = network
+        self.seed = seed
+        self.costs = {c.node_id: c for c in network.definition.costs}
+        self.updated = tuple(
+            info.node.id
+            for info in sorted(network.vnodes.values(), key=lambda info: info.position)
+            if info.trainable and network.uses(info.node.id)
+        )
+        """VNodes whose weights ever change, in the order of ``nodes``."""
+        self.uses = {holder: network.uses(holder) for holder in self.updated}
+        self.stateful = tuple(
+            info.node.id for info in sorted(network.vnodes.values(), key=lambda info: info.position) if info.parameters
+        )
+
+    def holders(self, info: VNodeInfo) -> list[VNodeId]:
+        """States whose gradient sums a VNode's backward adds to: its own and the one it is tied to."""
+        return [
+            holder
+            for holder in (info.node.id, info.tied_to)
+            if holder is not None and info.node.id in self.uses.get(holder, ())
+        ]
+
+    def initial(self, vnode: VNodeId) -> Digest:
+        """Constant initialisations are equal for equal shapes: two VNodes may share a state object."""
+        parameters = self.network.vnodes[vnode].parameters
+        shapes = [(p.name, p.shape, p.init) for p in parameters]
+        if all(p.init != "normal" for p in parameters):
+            return digest("init", shapes)
+        return digest("init", self.seed, vnode, shapes)
+
+    def weights_of(self, info: VNodeInfo, states: Mapping[VNodeId, Digest]) -> Digest:
+        """The states that a VNode's kernel reads: its own and the one to which it is tied."""
+        own = states[info.node.id] if info.parameters else "-"
+        return own if info.tied_to is None else f"{own}+{states[info.tied_to]}"
+
+    def output(
+        self, info: VNodeInfo, weights: Digest, inputs: Sequence[Digest], slot: int, step: int, first_row: int
+    ) -> Digest:
+        return digest("out", info.node.id, slot, weights, step, first_row, *inputs)
+
+    def loss(self, cost_output: Digest) -> float:
+        return spread(cost_output, 3.0)
+
+    def correct(self, cost_output: Digest, top_k: int) -> tuple[int, ...]:
+        """Numbers of correct predictions, as in :class:`~dcnr.protocol.messages.Loss`."""
+        first = int(cost_output[-2:], 16)
+        return (first,) if top_k == 1 else (first, first + int(cost_output[-4:-2], 16))
+
+    def input_gradient(self, info: VNodeInfo, weights: Digest, saved: Digest, incoming: Digest, slot: int) -> Digest:
+        return digest("grad", info.node.id, slot, weights, saved, incoming)
+
+    def weight_gradient(self, info: VNodeInfo, weights: Digest, saved: Digest, incoming: Digest) -> Digest:
+        return digest("weight", info.node.id, weights, saved, incoming)
+
+    def saved(self, info: VNodeInfo, inputs: Sequence[Digest], step: int, first_row: int) -> Digest:
+        return digest("saved", info.node.id, step, first_row, *inputs)
+
+    def incoming(self, info: VNodeInfo, gradients: Mapping[int, Digest]) -> Digest | None:
+        """Gradients of a VNode's outputs, summed per slot in the file's edge order; ``None`` = nothing comes back.
+
+        ``gradients``: those of gradient-bearing edges. A cost starts the chain.
+        """
+        cost = self.costs.get(info.node.id)
+        if cost is not None:
+            return digest("seed", cost.name, cost.weight)
+        slots = []
+        for edges in info.out_edges:
+            bearing = [gradients[e] for e in edges if e in self.network.gradient_edges]
+            slots.append(total(bearing) if bearing else "0")
+        return None if all(s == "0" for s in slots) else digest("incoming", *slots)
+
+    def gradient(self, holder: VNodeId, sums: Mapping[VNodeId, Sequence[Digest]]) -> Digest:
+        """Microbatches per use, then the uses in the order of ``nodes``."""
+        return total([total(sums[use]) for use in self.uses[holder]])
+
+    def grad_square(self, gradient: Digest) -> float:
+        return spread(gradient, 2.0)
+
+    def next_weights(self, weights: Digest, step: int, gradient: Digest, scale: float) -> Digest:
+        return digest("update", weights, step, gradient, scale.hex())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rows:
+    """The properties of a dataset that sessions of a simulation use."""
+
+    dataset: DatasetId
+    rows_train: int
+
+
+@dataclass(slots=True)
+class _Passed:
+    """A forward pass of the whole network."""
+
+    edges: dict[int, Digest] = field(default_factory=dict)
+    seen: dict[VNodeId, tuple[Digest, Digest]] = field(default_factory=dict)
+    """Per VNode the weights that it read and what its backward keeps."""
+    losses: dict[VNodeId, float] = field(default_factory=dict)
+    outputs: dict[VNodeId, Digest] = field(default_factory=dict)
+    """Of the costs."""
+
+
+class Oracle:
+    """Computes the complete run without processes or failures. Steps are computed when they are first needed."""
+
+    def __init__(self, network: Network, recipe: Recipe, rows: Rows) -> None:
+        self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
+        self.kernels = Kernels(self.network, recipe.seed)
+        self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]
+        self.tensors: dict[tuple[int, Direction, int, int], Digest] = {}
+        """(edge, direction, step, microbatch) to the digest of the tensor."""
+        self.losses: dict[tuple[VNodeId, int, int], float] = {}
+        """(cost VNode, step, microbatch)."""
+        self.grad_squares: dict[tuple[VNodeId, int], float] = {}
+        self.scales: dict[int, float] = {}
+
+    def state(self, step: int) -> Mapping[VNodeId, Digest]:
+        """Weights after ``step``; 0 = initial."""
+        while len(self.states) <= step:
+            self._step(len(self.states))
+        return self.states[step]
+
+    def stored(self, vnode: VNodeId, step: int) -> State:
+        """The state of a VNode after a step."""
+        earlier = self.state(self.recipe.forward_version(step + 1))[vnode] if self.recipe.delay else ""
+        return State(vnode=vnode, weights=self.state(step)[vnode], version=self.version(vnode, step), earlier=earlier)
+
+    def version(self, vnode: VNodeId, step: int) -> int:
+        """How many updates a VNode's weights have seen after ``step``."""
+        return step if vnode in self.kernels.updated else 0
+
+    def loss(self, step: int) -> float:
+        """Of the whole step, as clients are told it."""
+        self.state(step)
+        costs = self.network.definition.costs
+        losses = [
+            [self.losses[cost.node_id, step, microbatch] for microbatch in range(self.recipe.microbatches)]
+            for cost in costs
+        ]
+        return step_loss(losses, [cost.weight for cost in costs])
+
+    def _step(self, step: int) -> None:
+        recipe, kernels = self.recipe, self.kernels
+        weights = self.states[recipe.forward_version(step)]
+        sums: dict[VNodeId, list[Digest]] = {}
+        for microbatch in range(recipe.microbatches):
+            self._microbatch(step, microbatch, weights, sums)
+        gradient = {v: kernels.gradient(v, sums) for v in kernels.updated}
+        for vnode in kernels.updated:
+            self.grad_squares[vnode, step] = kernels.grad_square(gradient[vnode])
+        after, self.scales[step] = self.updated(step, self.states[step - 1], sums)
+        self.states.append(after)
+
+    def updated(
+        self, step: int, before: Mapping[VNodeId, Digest], sums: Mapping[VNodeId, Sequence[Digest]]
+    ) -> tuple[dict[VNodeId, Digest], float]:
+        """The weights after a step, and its clipping factor. ``sums``: by use, the gradients of all microbatches in their order."""
+        recipe, kernels = self.recipe, self.kernels
+        gradient = {v: kernels.gradient(v, sums) for v in kernels.updated}
+        squares = {v: kernels.grad_square(gradient[v]) for v in kernels.updated}
+        scale = grad_scale(list(squares.values()), recipe.clip_norm) if recipe.clips_network else 1.0
+        after = dict(before)
+        for vnode in kernels.updated:
+            own = grad_scale([squares[vnode]], recipe.clip_norm) if recipe.clips_vnode else scale
+            after[vnode] = kernels.next_weights(after[vnode], step, gradient[vnode], own)
+        return after, scale
+
+    def computed(
+        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest]
+    ) -> tuple[tuple[float, ...], dict[str, Digest], tuple[Digest, ...]]:
+        """What one process computes of a microbatch: the loss of each cost, the gradient of each use of a weight, and the columns that it
+        has read."""
+        sums: dict[VNodeId, list[Digest]] = {}
+        rows, losses, _ = self._pass(step, microbatch, weights, sums)
+        definition = self.network.definition
+        names = dict.fromkeys(
+            (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
+        )
+        return (
+            tuple(losses[cost.node_id] for cost in definition.costs),
+            {use: value for use, (value,) in sums.items()},
+            tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in names),
+        )
+
+    def evaluation(self, step: int, rows: int) -> tuple[float, tuple[float, ...]]:
+        """Validation loss and accuracies of the state after ``step`` over the first ``rows`` rows of the split."""
+        weights, size = self.state(step), self.recipe.rows
+        batches = [
+            self._forward(weights, "validation", range(first, min(first + size, rows)), number, 0)
+            for number, first in enumerate(range(0, rows, size), start=1)
+        ]
+        costs = self.network.definition.costs
+        loss = sum(c.weight * sum(batch.losses[c.node_id] for batch in batches) for c in costs)
+        cost, k = classifier(self.network), top_k(self.network, self.recipe.eval_top_k)
+        if cost is None:
+            return loss, ()
+        counts = [self.kernels.correct(batch.outputs[cost.node_id], k) for batch in batches]
+        targets = rows * self.network.cost_targets()[costs.index(cost)].elements
+        return loss, tuple(sum(column) / targets for column in zip(*counts, strict=True))
+
+    def _forward(
+        self, weights: Mapping[VNodeId, Digest], split: str, rows: Sequence[int], step: int, first_row: int
+    ) -> _Passed:
+        network, kernels, dataset = self.network, self.kernels, self.rows.dataset
+        entering = {(i.node_id, i.slot_id): i.column for i in network.definition.inputs}
+        passed = _Passed()
+        for vnode in network.order:
+            info = network.vnodes[vnode]
+            inputs = [
+                rows_digest(dataset, split, rows, entering[vnode, slot]) if edge is None else passed.edges[edge]
+                for slot, edge in enumerate(info.in_edges)
+            ]
+            cost = kernels.costs.get(vnode)
+            if cost is not None:
+                inputs.append(rows_digest(dataset, split, rows, cost.target))
+            read = kernels.weights_of(info, weights)
+            passed.seen[vnode] = (read, kernels.saved(info, inputs, step, first_row))
+            for slot, out in enumerate(info.out_edges):
+                value = kernels.output(info, read, inputs, slot, step, first_row)
+                if cost is not None and slot == cost.slot_id:
+                    passed.losses[vnode] = kernels.loss(value)
+                    passed.outputs[vnode] = value
+                passed.edges.update(dict.fromkeys(out, value))
+        return passed
+
+    def _microbatch(
+        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest], sums: dict[VNodeId, list[Digest]]
+    ) -> None:
+        _, losses, tensors = self._pass(step, microbatch, weights, sums)
+        for (edge, direction), value in tensors.items():
+            self.tensors[edge, direction, step, microbatch] = value
+        for cost_vnode, loss in losses.items():
+            self.losses[cost_vnode, step, microbatch] = loss
+
+    def _pass(
+        self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest], sums: dict[VNodeId, list[Digest]]
+    ) -> tuple[tuple[int, ...], dict[VNodeId, float], dict[tuple[int, Direction], Digest]]:
+        """Forward and backward: the rows of the microbatch, its losses, and the tensor of each edge in each direction. Gradients are added
+        to ``sums``."""
+        network, recipe, kernels = self.network, self.recipe, self.kernels
+        rows = microbatch_rows(
+            step=step,
+            microbatch=microbatch,
+            batch_size=recipe.batch_size,
+            rows=recipe.rows,
+            total=self.rows.rows_train,
+            seed=recipe.seed,
+        )
+        passed = self._forward(weights, "train", rows, step, microbatch * recipe.rows)
+        tensors = {(edge, Direction.FORWARD): value for edge, value in passed.edges.items()}
+        gradients: dict[int, Digest] = {}
+        for vnode in reversed(network.order):
+            info = network.vnodes[vnode]
+            incoming = kernels.incoming(info, gradients)
+            if incoming is None:
+                continue
+            read, saved = passed.seen[vnode]
+            for slot, entered in enumerate(info.in_edges):
+                if entered is not None and entered in network.gradient_edges:
+                    value = kernels.input_gradient(info, read, saved, incoming, slot)
+                    gradients[entered] = value
+                    tensors[entered, Direction.BACKWARD] = value
+            if kernels.holders(info):
+                sums.setdefault(vnode, []).append(kernels.weight_gradient(info, read, saved, incoming))
+        return rows, passed.losses, tensors

@@ -1,0 +1,232 @@
+"""What every simulated world does for its state machines: it starts and ends their processes, keeps their timers, and performs the effects
+of :mod:`dcnr.machine` that compute nothing."""
+
+from __future__ import annotations
+
+import math
+from abc import abstractmethod
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from dcnr import machine as e
+from dcnr.config import Limits
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.store import DataService, Habits, Store, StoreEffects
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.timeline import Timeline
+from dcnr.ids import Incarnation, SessionId, Sha256
+from dcnr.pnode.fence import FENCE
+from dcnr.protocol.messages import Refusal
+
+Planner = Callable[[Any], Any]
+
+
+class Driver(Timeline):
+    """See the module's docstring."""
+
+    data: DataService
+
+    def __init__(
+        self,
+        *,
+        seed: int,
+        limits: Limits,
+        planner: Planner,
+        latency_us: tuple[int, int],
+        store_delay_us: tuple[int, int],
+        store_habits: Habits,
+        trace: bool,
+    ) -> None:
+        super().__init__(seed, limits, trace)
+        self.planner = planner
+        self.network = Network(self, latency_us)
+        self.store = Store(self, store_delay_us, store_habits, seed)
+        self._store_effects = StoreEffects(self, self.store)
+
+    # --- lives ---------------------------------------------------------------------------------------------
+
+    def start(self, process: Process) -> None:
+        """A new life: the boot counter is fsynced before anything else, so it always grows."""
+        assert process.machine is None
+        process.boot += 1
+        process.life += 1
+        process.incarnation = Incarnation(boot=process.boot, nonce=f"{self.random.getrandbits(128):032x}")
+        process.incarnations[process.life] = process.incarnation
+        process.secret = self.random.randbytes(32)
+        process.clock_us = self.random.randint(0, 10**9)
+        process.table = Table()
+        self._equip(process)
+        process.paused = process.exiting = False
+        process.backlog = []
+        process.links.clear()
+        process.requests.clear()
+        process.admitted.clear()
+        process.timer_us = None
+        self.line(process, f"starts as boot {process.boot}")
+        process.machine = process.build(
+            Start(
+                peer=process.peer,
+                incarnation=process.incarnation,
+                address=process.address,
+                capabilities=process.capabilities,
+                fence=process.home.get(FENCE),
+                secret=process.secret,
+                seed=self.random.getrandbits(32),
+                clock_s=process.clock_us / 1e6,
+            )
+        )
+        self.deliver(process, e.Tick())
+
+    @abstractmethod
+    def _equip(self, process: Process) -> None:
+        """Give a new life what it computes with."""
+
+    def stop(self, process: Process, reason: str, slow: bool = False, flush: bool = False) -> None:
+        """End the life, by a kill or by ``Exit``. Everything that is not durable is lost."""
+        if process.machine is None:
+            return
+        process.machine = None
+        process.life += 1
+        process.paused = False
+        process.backlog = []
+        callers = list(process.requests.values())
+        process.requests.clear()
+        self.network.died(process, slow=slow, flush=flush)
+        self._died(process, slow)
+        for reply in callers:
+            self.after(
+                self.random.randint(1_000, 50_000),
+                lambda reply=reply: reply(Refusal(kind="Unreachable", reason="connection lost"), True),  # type: ignore[misc]
+            )
+
+    @abstractmethod
+    def _died(self, process: Process, slow: bool) -> None:
+        """End what else the life had begun."""
+
+    def _arm(self, process: Process) -> None:
+        deadline = process.machine.deadline()
+        if deadline is None:
+            process.timer += 1
+            process.timer_us = None
+            return
+        local_us = math.ceil(deadline * 1e6)
+        while local_us / 1e6 < deadline:
+            local_us += 1
+        time_us = local_us - process.clock_us
+        if process.clock_ppm:
+            # The first instant at which its clock shows the deadline.
+            time_us = -(-time_us * 1_000_000 // (1_000_000 + process.clock_ppm))
+        time_us = max(time_us, self.now_us + 1)
+        if process.timer_us == time_us:
+            return
+        process.timer += 1
+        process.timer_us = time_us
+        timer = process.timer
+
+        def fire() -> None:
+            if process.timer == timer:
+                process.timer_us = None
+                self.deliver(process, e.Tick())
+
+        life = process.life
+        self.at_us(time_us, lambda: self.on(process, fire, life))
+
+    # --- effects -------------------------------------------------------------------------------------------
+
+    def _perform(self, process: Process, effect: e.Effect) -> None:
+        match effect:
+            case e.Send(peer=peer, message=message):
+                self.network.send(process, peer, message)
+            case e.Release(handles=handles):
+                for handle in handles:
+                    process.table.release(handle)
+            case e.Dial(peer=peer, addresses=addresses):
+                self.network.dial(process, peer, addresses)
+            case e.Knock():
+                self.network.knock(process, effect)
+            case e.Close(peer=peer, reason=reason):
+                self.network.close(process, peer, reason)
+            case e.Emit():
+                pass
+            case e.Exit(reason=reason):
+                process.exiting = True
+                self.stop(process, f"exit: {reason}", flush=True)
+            case e.Download():
+                self.data.download(process, effect)
+            case e.Obtain():
+                self.data.obtain(process, effect)
+            case e.Upload():
+                self.data.upload(process, effect)
+            case e.StopUpload(id=id):
+                self.data.stop_upload(process, id)
+            case e.Fetch(id=id, peer=peer, ref=ref):
+                self.data.fetch(process, id, peer, ref)
+            case e.Discard(session=session, keep=keep, guarded=guarded):
+                self._discard(process, process.guarded if guarded else process.snapshots, session, keep)
+            case e.Delete(session=session, objects=objects, own=own):
+                self._delete(process, session, objects, own=own)
+            case e.ScanHome():
+                self.after(1, lambda: self.deliver(process, _scanned(process)), process)
+            case e.Admit(session=session, token=token):
+                before = process.admitted.pop(session, ())
+                if token:  # Like the real shelf, also accept the previous token.
+                    process.admitted[session] = (*(t for t in before if t != token), token)[-2:]
+            case e.StoreCreate() | e.StoreGet() | e.StoreList() | e.StoreCheck() | e.StoreCopy() | e.StoreWeights():
+                self._store_effects.perform(process, effect)
+            case e.StoreDelete(keys=keys):
+                self.store.delete(process, keys)
+            case e.StoreHint(key=key, data=data, reported=True):
+                self.store.hint(process, key, data, partial(self._hint_written, process, process.life))
+            case e.StoreHint(key=key, data=data):
+                self.store.hint(process, key, data)
+            case e.Plan(id=id, problem=problem):
+                answer = self.planner(problem)
+                delay = self.random.randint(1_000, 50_000)
+                self.after(delay, lambda: self.deliver(process, e.Planned(id=id, answer=answer)), process)
+            case e.Respond(id=id, message=message, last=last):
+                reply = process.requests.pop(id, None) if last else process.requests.get(id)
+                if reply is not None:
+                    reply(message, last)
+            case _:
+                raise AssertionError(f"unknown effect {effect!r:.200}")
+
+    def _delete(self, process: Process, session: SessionId, objects: tuple[Sha256, ...], *, own: bool) -> None:
+        life = process.life
+
+        def land() -> None:
+            if process.life == life:
+                for sha256 in objects:
+                    process.snapshots.pop((session, sha256), None)
+                    if not own:
+                        process.guarded.pop((session, sha256), None)
+
+        self.at_us(self.now_us + self.random.randint(200, 5_000), land)
+
+    def _hint_written(self, process: Process, life: int, reason: str) -> None:
+        self.on(process, lambda: self.deliver(process, e.HintWritten(reason=reason)), life)
+
+    def _discard(
+        self,
+        process: Process,
+        found: dict[tuple[SessionId, Sha256], bytes],
+        session: SessionId,
+        keep: tuple[Sha256, ...],
+    ) -> None:
+        life = process.life
+
+        def land() -> None:
+            if process.life == life:
+                for key in [k for k in found if k[0] == session and k[1] not in keep]:
+                    del found[key]
+
+        self.at_us(self.now_us + self.random.randint(200, 5_000), land)
+
+
+def _scanned(process: Process) -> e.HomeScanned:
+    """What the home of a PNode holds. Simulated homes cache nothing, and their files never get old."""
+    names = {session for session, _ in (*process.snapshots, *process.guarded)}
+    names.update(session for session, steps in process.retained.items() if steps)
+    problem = "the disk of its home folder is full" if process.full else ""
+    return e.HomeScanned(sessions=dict.fromkeys(sorted(names), 0.0), problem=problem)

@@ -1,0 +1,158 @@
+"""The invariants of a store and its mirror, which is continued when the store is lost. Methods raise :class:`Violation`."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import Any
+
+from dcnr.devtools.sim.checkers import Watch
+from dcnr.devtools.sim.compute import Oracle
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.store import Store
+from dcnr.devtools.sim.timeline import Timeline
+from dcnr.devtools.sim.violation import Violation
+from dcnr.ids import SessionId
+from dcnr.machine import Effect, Event, StoreCreate
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.lineage import SUPERSEDED
+from dcnr.session.log import Base, Entry, Fold, Kind, fold, log_key, manifest_key, object_key, record_key
+from dcnr.session.release import shared_key
+from dcnr.store.mirror.markers import BEGUN
+
+
+def _entries(objects: Mapping[str, bytes], session: SessionId) -> list[Entry]:
+    found: list[Entry] = []
+    while (data := objects.get(log_key(session, len(found) + 1))) is not None:
+        found.append(Entry.from_bytes(data))
+    return found
+
+
+def _folded(entries: list[Entry]) -> Fold:
+    state = Fold()
+    for entry in entries:
+        state = fold(state, entry)
+    return state
+
+
+def _commit(entry: Entry) -> Base:
+    return Base(step=entry.body["step"], manifest=entry.body["manifest"])
+
+
+def _states(objects: Mapping[str, bytes], session: SessionId, commit: Base) -> set[str]:
+    """Of a commit whose manifest is there."""
+    assert commit.manifest is not None
+    data = objects.get(manifest_key(session, commit.manifest))
+    return set() if data is None else {object_key(session, s.sha256) for s in Manifest.from_bytes(data).states.values()}
+
+
+def _complete(objects: Mapping[str, bytes], session: SessionId, commit: Base, also: str = "") -> bool:
+    states = _states(objects, session, commit)
+    return bool(states) and all(key == also or key in objects or shared_key(key) in objects for key in states)
+
+
+class Histories(Watch):
+    """Replaces the checkers of sessions, which know one log for each. ``mirror``: the second store."""
+
+    def __init__(self, world: Timeline, store: Store, mirror: Store, oracle: Oracle, **others: Any) -> None:
+        super().__init__(world, store, oracles=(oracle,), **others)
+        self._mirror = mirror
+        self._oracle = oracle
+        self.written: dict[str, bytes] = {}
+        """All that the first store has ever had of sessions."""
+        self.forbidden: set[tuple[str, int]] = set()
+        """Lives of processes that can find out at their start that their store was continued."""
+        self.floor = 0
+        """The step of the newest complete commit that the mirror had when the store was lost."""
+        self.began_at: int | None = None
+        """The step from which the session was continued."""
+
+    @property
+    def _lost_ids(self) -> set[str]:
+        return {key.split("/")[1] for key in self.written}
+
+    def created(self, key: str, data: bytes) -> None:
+        self.written[key] = data
+        self._logged(key, data)
+
+    def _logged(self, key: str, data: bytes) -> None:
+        if "/log/" in key:  # Clients compare indexes with the length of this list.
+            self.sessions[0].log.append(Entry.from_bytes(data))
+
+    def effect(self, process: Process, effect: Effect) -> None:
+        if isinstance(effect, StoreCreate):
+            if (process.name, process.life) in self.forbidden and effect.key != SUPERSEDED:
+                raise Violation("OneHistory", f"{effect.key} is written to the store that was continued elsewhere")
+            if (
+                process.name == "heir"
+                and effect.key.startswith("sessions/")
+                and effect.key.split("/")[1] in self._lost_ids
+            ):
+                raise Violation("NewIds", f"{effect.key} is written under an id of the lost store")
+
+    def copied(self, key: str, data: bytes) -> None:
+        """MirrorOrder: an entry comes after the one before it, and after all that it names and the store has not dropped."""
+        objects = self._mirror.objects
+        if "/log/" not in key:
+            return
+        self._logged(key, data)
+        session, entry = SessionId(key.split("/")[1]), Entry.from_bytes(data)
+        if BEGUN in objects:
+            if entry.nonce == "continued":
+                if session in self._lost_ids:
+                    raise Violation("NewIds", f"{key} continues a log of the lost store")
+                self.began_at = fold(Fold(), entry).newest().step
+                if self.began_at < self.floor:
+                    raise Violation("MirrorOrder", f"it continues from step {self.began_at}, not {self.floor}")
+            return
+        if record_key(session) not in objects or (entry.index > 1 and log_key(session, entry.index - 1) not in objects):
+            raise Violation("MirrorOrder", f"{key} is copied before its record, or before the entry in front of it")
+        kept = _folded(_entries(self.written, session)).commits
+        if entry.kind is Kind.COMMIT and _commit(entry) in kept and not _complete(objects, session, _commit(entry)):
+            raise Violation("MirrorOrder", f"Commit({entry.body['step']}) is copied before its objects")
+
+    def pruned(self, key: str) -> None:
+        """MirrorKeeps: a checkpoint is only deleted when two newer ones are complete."""
+        if BEGUN not in self._mirror.objects and "/objects/" in key:
+            session = SessionId(key.split("/")[1])
+            for commit in self._commits(session, also=key)[-2:]:
+                if key in _states(self._mirror.objects, session, commit):
+                    raise Violation("MirrorKeeps", f"the checkpoint of step {commit.step} is deleted from the mirror")
+
+    def _commits(self, session: SessionId, also: str = "") -> list[Base]:
+        """Those that are complete in the mirror, and were not invalidated."""
+        entries = _entries(self._mirror.objects, session)
+        invalid = {entry.body["step"] for entry in entries if entry.kind is Kind.INVALIDATE}
+        commits = (_commit(entry) for entry in entries if entry.kind is Kind.COMMIT)
+        return [c for c in commits if c.step not in invalid and _complete(self._mirror.objects, session, c, also)]
+
+    def lost(self) -> None:
+        """The first store is lost now."""
+        invalidated = any(entry.kind is Kind.INVALIDATE for entry in self.sessions[0].log)
+        steps = (commit.step for session in self._lost_ids for commit in self._commits(SessionId(session)))
+        self.floor = 0 if invalidated else max(steps, default=0)
+
+    def finished(self) -> None:
+        """Oracle: the continued store has one session, whose last commit is that of the undisturbed run."""
+        objects = self._mirror.objects
+        sessions = {SessionId(key.split("/")[1]) for key in objects if key.endswith("/record.json")}
+        own = sorted(sessions - self._lost_ids)
+        if len(own) != 1:
+            raise Violation("NewIds", f"the continued store has the sessions {own}")
+        commit, oracle = _folded(_entries(objects, own[0])).newest(), self._oracle
+        if commit.step != oracle.recipe.steps or not _complete(objects, own[0], commit):
+            raise Violation("CheckpointAtomic", f"the continued session ends with the commit of step {commit.step}")
+        for vnode in oracle.kernels.stateful:
+            right = hashlib.sha256(oracle.stored(vnode, commit.step).to_bytes()).hexdigest()
+            if not any(right in key for key in _states(objects, own[0], commit)):
+                raise Violation("Oracle", f"the last state of {vnode} is not the oracle's")
+
+    # What follows needs one log for each session.
+
+    def durable_entry(self, key: str, tell: Any) -> None: ...
+
+    def deleted(self, key: str) -> None: ...
+
+    def event(self, process: Process, event: Event) -> None: ...
+
+    def updated(self, session: SessionId, step: int) -> None: ...

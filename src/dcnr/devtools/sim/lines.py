@@ -1,0 +1,158 @@
+"""Simulated lines: objects take the time of their bytes, and share the speeds with which each machine sends and receives.
+
+The shares are max-min fair, as those of TCP connections roughly are: no transfer could be faster without slowing down one that is not
+faster than itself. Control messages and rows have latency, but take no share.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.store import Columns, DataService, Store
+from dcnr.devtools.sim.timeline import Timeline
+from dcnr.flow import Asked
+from dcnr.machine import Download, Obtain, Upload
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Line:
+    up_bytes_per_s: float
+    down_bytes_per_s: float
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Transfer:
+    """``then`` hears whether all bytes have arrived."""
+
+    source: str
+    sink: str
+    size_bytes: int
+    then: Callable[[bool], None]
+    ended: bool = False
+
+
+def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Bytes per second of each transfer. It uses two directions of lines, whose numbers are in ``ups`` and ``downs``."""
+    shares, free, open = np.zeros(len(ups)), speeds.copy(), np.arange(len(ups))
+
+    def by_direction(which: NDArray[np.intp], weights: NDArray[np.float64] | None = None) -> NDArray[Any]:
+        return np.bincount(ups[which], weights, len(speeds)) + np.bincount(downs[which], weights, len(speeds))
+
+    while len(open):
+        up, down = ups[open], downs[open]
+        equal = free / np.maximum(by_direction(open), 1)
+        # A direction is a bottleneck if none of its transfers gets less at its other end.
+        bottleneck = np.ones(len(speeds), bool)
+        bottleneck[up[equal[down] < equal[up]]] = bottleneck[down[equal[up] < equal[down]]] = False
+        fixed = bottleneck[up] | bottleneck[down]
+        found = shares[open[fixed]] = np.minimum(equal[up[fixed]], equal[down[fixed]])
+        free -= by_direction(open[fixed], found)
+        open = open[~fixed]
+    return shares
+
+
+class Lines:
+    """Those of all machines, by name. Shares are computed anew at most every ``pause_us``, so transfers begin and end up to that late."""
+
+    def __init__(self, world: Timeline, pause_us: int) -> None:
+        self._world = world
+        self._pause_us = pause_us
+        self._numbers: dict[str, int] = {}
+        """Of the direction in which a machine sends. It receives in the next one."""
+        self._speeds = np.zeros(0)
+        self._running: list[Transfer] = []
+        self._new: list[Transfer] = []
+        self._ups, self._downs = np.zeros(0, np.intp), np.zeros(0, np.intp)
+        self._left_bytes, self._shares = np.zeros(0), np.zeros(0)
+        self._broken = False
+        """Whether :attr:`_running` has some that were ended."""
+        self._shared_us = -pause_us
+        self._due_us: int | None = None
+
+    def connect(self, name: str, line: Line) -> None:
+        self._numbers[name] = len(self._speeds)
+        self._speeds = np.append(self._speeds, (line.up_bytes_per_s, line.down_bytes_per_s))
+
+    def begin(self, transfer: Transfer) -> None:
+        self._new.append(transfer)
+        self._share_at(self._world.now_us)
+
+    def end(self, transfer: Transfer) -> None:
+        """Break it off, if it has not ended."""
+        if not transfer.ended:
+            transfer.ended = self._broken = True
+            self._share_at(self._world.now_us)
+            transfer.then(False)
+
+    def _share_at(self, time_us: int) -> None:
+        time_us = max(time_us, self._shared_us + self._pause_us)
+        if self._due_us is None or time_us < self._due_us:
+            self._due_us = time_us
+            self._world.at_us(time_us, lambda: self._share() if self._due_us == time_us else None)
+
+    def _share(self) -> None:
+        now_us = self._world.now_us
+        self._left_bytes -= self._shares * ((now_us - self._shared_us) / 1e6)
+        self._shared_us, self._due_us = now_us, None
+        over = self._left_bytes < 1.0
+        if self._broken:
+            over |= np.array([transfer.ended for transfer in self._running], bool)
+            self._broken = False
+        for transfer in [self._running.pop(index) for index in np.flatnonzero(over)[::-1]][::-1]:
+            if not transfer.ended:
+                transfer.ended = True
+                transfer.then(True)
+        new, self._new = [transfer for transfer in self._new if not transfer.ended], []
+        self._running += new
+        self._ups = np.append(self._ups[~over], np.array([self._numbers[t.source] for t in new], np.intp))
+        self._downs = np.append(self._downs[~over], np.array([self._numbers[t.sink] + 1 for t in new], np.intp))
+        self._left_bytes = np.append(self._left_bytes[~over], [t.size_bytes for t in new])
+        self._shares = fair_shares(self._ups, self._downs, self._speeds)
+        if self._running:
+            self._share_at(now_us + math.ceil(1e6 * (self._left_bytes / self._shares).min()))
+
+
+class LinedDataService(DataService):
+    """A data service whose objects cross lines."""
+
+    def __init__(self, world: Timeline, store: Store, network: Network, columns: Columns, lines: Lines) -> None:
+        super().__init__(world, store, network, columns, lambda process, session: None)
+        self._lines = lines
+        self._open: dict[tuple[str, int], Transfer] = {}
+        """By the process that has asked for it, and the id of the effect."""
+        self.on_carried: Callable[[Process, Process, bytes, int], None] = lambda source, sink, data, size_bytes: None
+
+    async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
+        uploads = isinstance(effect, Upload)
+        if source.machine is None or sink.machine is None:
+            return False
+        if uploads and (source.name, source.life, effect.id) not in self._uploads:
+            return False  # It was stopped on its way here.
+        key = (source if uploads else sink).name, effect.id
+
+        def begin(then: Callable[[bool], None]) -> None:
+            self._open[key] = Transfer(source=source.name, sink=sink.name, size_bytes=effect.size_bytes, then=then)
+            self._lines.begin(self._open[key])
+
+        arrived = await Asked(begin)
+        del self._open[key]
+        if arrived:
+            self.on_carried(source, sink, data, effect.size_bytes)
+        return arrived
+
+    def stop_upload(self, process: Process, id: int) -> None:
+        super().stop_upload(process, id)
+        if (transfer := self._open.get((process.name, id))) is not None:
+            self._lines.end(transfer)
+
+    def died(self, process: Process) -> None:
+        for transfer in [each for each in self._open.values() if process.name in (each.source, each.sink)]:
+            self._lines.end(transfer)

@@ -1,0 +1,322 @@
+"""A seed in which the store is lost at any moment, an heir continues its mirror, and the old store and old peers come back.
+
+State machines, copying and continuation are those of real processes. :mod:`dcnr.devtools.sim.histories` has the invariants.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from dcnr import machine as e
+from dcnr.devtools.sim import community
+from dcnr.devtools.sim.client import Client
+from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.histories import Histories
+from dcnr.devtools.sim.loop import VirtualLoop
+from dcnr.devtools.sim.patching import Machines, Patch, load
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.run import Outcome, add_orchestrator, add_pnode, columns, dataset, memory_of_pnodes, slowest_us
+from dcnr.devtools.sim.scenario import Only, Scenario, scenario
+from dcnr.devtools.sim.store import DataService, Habits, Store, StoreEffects
+from dcnr.devtools.sim.store_port import Port
+from dcnr.devtools.sim.timeline import written
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.world import World
+from dcnr.errors import Refused, StoreError
+from dcnr.ids import Sha256
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
+
+S = 1_000_000
+LOSSES = ("gone", "eroded", "alive")
+"""The store vanishes with its orchestrators and comes back later; its objects vanish one by one; it only seems to be lost."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostStore(Outcome):
+    @property
+    def replay(self) -> str:
+        return f"dcnr simulate --lost-store --seeds {self.seed}..{self.seed}"
+
+
+class TwoStores(World):
+    """The orchestrator ``heir`` uses the mirror as its store, the others use the first one."""
+
+    watch: Histories
+
+    def __init__(self, seed: int, plan: Scenario, machines: Machines, trace: bool) -> None:
+        network, described = analyse(plan.definition), dataset(plan.context)
+        oracle = Oracle(
+            network, plan.recipe, Rows(dataset=described.id, rows_train=described.rows("train", plan.context))
+        )
+        super().__init__(
+            seed=seed,
+            oracles=(oracle,),
+            limits=plan.limits,
+            planner=machines.solve,
+            columns=columns(plan.context),
+            latency_us=plan.latency_us,
+            store_delay_us=plan.store_delay_us,
+            store_habits=plan.store_habits,
+            compute_us=plan.compute_us,
+            keep_us=plan.keep_us,
+            community=plan.community,
+            trace=trace,
+        )
+        draw = self.draw = random.Random(f"lost store {seed}")
+        habits = Habits(
+            failure_share=draw.choice((0, 0.05)),
+            ghost_share=draw.choice((0, 0.05)),
+            ghost_us=S,
+            list_lag_us=draw.choice((0, S)),
+        )
+        self.first, self.mirror = self.store, Store(self, (200, draw.choice((1_000, 5_000, 20_000))), habits, seed + 1)
+        self._sides = (
+            (self.first, self._store_effects, self.data),
+            (
+                self.mirror,
+                StoreEffects(self, self.mirror),
+                DataService(self, self.mirror, self.network, columns(plan.context), self.calm.shelved),
+            ),
+        )
+        self.watch = Histories(self, self.first, self.mirror, oracle, calm=self.calm)
+        self.first.on_deleted = self.watch.deleted
+        self.mirror.on_created, self.mirror.on_deleted = self.watch.copied, self.watch.pruned
+        self.loop = VirtualLoop(self)
+        self._starting = machines.starting
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self.refused: set[str] = set()
+        """Orchestrators that have ended because their store was continued."""
+        self.old = [add_orchestrator(self, machines, plan, n) for n in range(plan.orchestrators)]
+        self.heir = add_orchestrator(self, machines, plan, 0, "heir")
+        memory_bytes = memory_of_pnodes(plan, network, machines.solve)
+        self.pnodes = [add_pnode(self, machines, plan, n, memory_bytes) for n in range(plan.pnodes)]
+        parts = [
+            *map(shard_key, described.shard_sizes()),
+            *(tokenizer_key(t.sha256) for t in (described.tokenizer,) if t),
+        ]
+        self.first.objects |= dict.fromkeys(parts, b"rows") | {manifest_key(described.id): described.to_bytes()}
+        if plan.community:
+            self.first.objects |= community.members(pnode.peer for pnode in self.pnodes)
+        for name, store in (("first", self.first), ("mirror", self.mirror)):
+            store.objects[IDENTITY_KEY] = json_bytes({"format": 1, "id": name})
+        self.client = partial(
+            Client,
+            self,
+            definition=canonical_json(network.definition),
+            dataset=described.id,
+            checkers=self.watch.sessions[0],
+        )
+
+    def _perform(self, process: Process, effect: e.Effect) -> None:
+        if isinstance(effect, e.StopUpload):
+            for _, _, data in self._sides:
+                data.stop_upload(process, effect.id)
+            return
+        if isinstance(effect, e.Exit) and process.role == "orchestrator":
+            self.refused.add(process.name)
+        continued = self.heir in (process, self.by_peer.get(getattr(effect, "peer", self.old[0].peer)))
+        self.store, self._store_effects, self.data = self._sides[continued]
+        super()._perform(process, effect)
+
+    def launch(self, process: Process) -> None:
+        """Start an orchestrator as its real process does, again and again until that succeeds or is refused."""
+        self.stop(process, "killed")
+        self._tasks[process.name] = self.loop.create_task(self._live(process))
+
+    def stop(self, process: Process, reason: str, slow: bool = False, flush: bool = False) -> None:
+        if (task := self._tasks.pop(process.name, None)) is not None:
+            task.cancel()
+        super().stop(process, reason, slow, flush)
+
+    async def _live(self, process: Process) -> None:
+        second = Port("mirror", self.mirror, process)
+        store = second if process is self.heir else Port("first", self.first, process)
+
+        async def open(url: str, create: bool) -> Port:
+            await second.size(IDENTITY_KEY)
+            return second
+
+        def post(event: e.Event) -> None:
+            self.after(0, lambda: self.deliver(process, event), process)
+
+        while True:
+            try:
+                process.lineage, mirror = await self._starting.begin(
+                    store,
+                    None if process is self.heir else second.url,
+                    sure=await self._starting.refuse_if_continued(store, open, self.limits),
+                    peer=process.peer,
+                    open=open,
+                    limits=self.limits,
+                    post=post,
+                    unix_s=self.loop.time,
+                    tell=partial(self.line, process),
+                )
+                break
+            except Refused:
+                self.refused.add(process.name)
+                return
+            except StoreError as error:
+                self.line(process, f"cannot start: {error}")
+                await asyncio.sleep(1)
+        self.start(process)
+        if mirror is not None:
+            await mirror.run()
+
+
+def _plan(seed: int, only: Only) -> Scenario:
+    """One session that lasts for several checkpoints."""
+    plan, draw = only.of(scenario(seed)), random.Random(f"lost plan {seed}")
+    recipe = replace(plan.recipe, steps=draw.randint(6, 16), checkpoint_every=draw.randint(1, 3))
+    limits = replace(plan.limits, mirror_interval_s=draw.choice((0.02, 0.2, 2.0)))
+    return replace(plan, recipe=recipe, second=None, limits=limits, classes=1, orchestrators=min(plan.orchestrators, 2))
+
+
+class _Story:
+    """What happens to the stores and processes."""
+
+    def __init__(self, world: TwoStores, plan: Scenario) -> None:
+        self.world, draw = world, world.draw
+        self.loss = draw.choice(LOSSES)
+        self.last_us = 0
+        self.client: Client | None = None
+        """It repeats the first one's request, at the heir."""
+        self.over = False
+        self._step = draw.randint(0, plan.recipe.steps)
+        self._first = world.client(world.old)
+        for process in world.old:
+            world.at_us(draw.randint(0, S // 2), partial(world.launch, process))
+        for process in world.pnodes:
+            world.at_us(draw.randint(0, S // 2), partial(world.start, process))
+        world.at_us(S, self._first.start)
+        world.at_us(S, self._wait)
+
+    def _later(self, most_us: int, act: Any, least_us: int = 0) -> None:
+        at_us = self.world.now_us + self.world.draw.randint(least_us, most_us)
+        self.last_us = max(self.last_us, at_us)
+        self.world.at_us(at_us, act)
+
+    def _wait(self) -> None:
+        world = self.world
+        # Without its dataset, the mirror is of no use to the client.
+        ready = SOURCE in world.mirror.objects and any(key.endswith("/manifest.json") for key in world.mirror.objects)
+        if ready and (self._first.seen >= self._step or self._first.ended):
+            self._later(world.draw.choice((1_000, 100_000, 3 * S)), self._lose)
+        else:
+            world.after(20_000, self._wait)
+
+    def _lose(self) -> None:
+        world, draw = self.world, self.world.draw
+        world.line(None, f"the store is lost: {self.loss}")
+        world.watch.lost()
+        if self.loss == "eroded":
+            for key in sorted(world.first.objects):
+                self._later(S, partial(world.first.objects.pop, key, None))
+        if self.loss != "alive":
+            self._later(S if self.loss == "eroded" else 0, self._vanish)
+        elif draw.random() < 0.5:
+            world.mirror.cut_from = {process.name for process in world.old}
+        if len(world.pnodes) > 1 and draw.random() < 0.5:  # It comes back with what it had.
+            world.pause(world.pnodes[-1])
+            self._later(20 * S, partial(world.unpause, world.pnodes[-1]), 3 * S)
+        self._later(4 * S, partial(world.launch, world.heir), 3 * S)
+        if draw.random() < 0.5:  # It may be killed while it continues the mirror.
+            self._later(5 * S, partial(world.launch, world.heir), 4 * S)
+        self._later(5 * S, self._continued, 5 * S)
+
+    def _vanish(self) -> None:
+        self.world.first.away = True
+        for process in self.world.old:
+            self.world.stop(process, "killed")
+
+    def _continued(self) -> None:
+        world = self.world
+        if world.heir.machine is None:
+            self._later(S, self._continued)
+            return
+        self.client = world.client([world.heir])
+        if self.loss == "eroded":
+            self.client.forgotten = self._steps_without_losses()
+        self.client.start()
+        self._later(10 * S, self._return)
+
+    def _steps_without_losses(self) -> int:
+        """Nobody is told the steps up to a manifest that was lost before the mirror had copied it."""
+        stored = (data for key, data in self.world.mirror.objects.items() if "/manifests/" in key)
+        copied = {Sha256(hashlib.sha256(data).hexdigest()): data for data in stored}
+        manifests = (Manifest.from_bytes(data, sha256) for sha256, data in copied.items())
+        return max((each.losses[0][0] - 1 for each in manifests if each.previous not in (None, *copied)), default=0)
+
+    def _return(self) -> None:
+        """The old store is found, and its orchestrators start. Some reach the mirror, others only PNodes."""
+        world = self.world
+        self.over = True
+        if self.loss != "gone":
+            return
+        world.first.away = False
+        for process in world.old:
+            if world.draw.random() < 0.5:
+                world.mirror.cut_from.add(process.name)
+            if self._knows():
+                world.watch.forbidden.add((process.name, process.life + 1))
+            world.launch(process)
+
+    def _knows(self) -> bool:
+        """Whether an orchestrator that starts now must find out before it writes: from the mirror, or from a PNode."""
+        world = self.world
+        told = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
+        return BEGUN in world.mirror.objects and told
+
+    def done(self) -> bool:
+        world = self.world
+        if not self.over or self.client is None or not self.client.ended or world.now_us < self.last_us + 6 * S:
+            return False
+        ended = self.loss == "eroded" or all(process.name in world.refused for process in world.old)
+        return ended and not any(p.machine.activity().hosted or p.table.live() for p in world.pnodes if p.machine)
+
+
+def run_lost_store(seed: int, trace: bool = False, only: Only | None = None, patches: Sequence[Patch] = ()) -> Outcome:
+    """Run a seed until its end or the first violation."""
+    plan = _plan(seed, only or Only())
+    world = TwoStores(seed, plan, load(tuple(patches)), trace)
+    story, violation = _Story(world, plan), ""
+    allowance_us = 120 * S + 2 * plan.recipe.steps * slowest_us(plan, world.oracles[0].network)
+    try:
+        if not world.run(lambda: story.last_us + allowance_us, story.done):
+            ended = story.client is not None and story.client.ended
+            alive = [p.name for p in world.old if p.machine is not None]
+            if ended and alive:
+                raise Violation("OneHistory", f"{alive} go on with the store that was continued elsewhere")
+            what = "PNodes still hold a session" if ended else "the continued session does not end"
+            raise Violation("LiveAndCalm", what if CONTINUED in world.mirror.objects else "the mirror is not continued")
+        world.watch.finished()
+    except Violation as found:
+        violation = str(found) if str(found).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {found}"
+    world.loop.end()
+    entries = world.watch.sessions[0].log
+    return LostStore(
+        seed=seed,
+        violation=violation,
+        trace_digest=world.trace_digest(),
+        trace=tuple(map(written, world.lines)) if violation or trace else (),
+        stats={
+            "virtual_s": world.now_us / 1e6,
+            "events": world.handled,
+            "ended": "" if story.client is None else story.client.ended,
+            "faults": (f"store {story.loss}",),
+            "entries": len(entries),
+            "rollbacks": sum(entry.kind == "Rollback" for entry in entries),
+            "continued_from": world.watch.began_at,
+        },
+    )

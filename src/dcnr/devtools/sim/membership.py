@@ -1,0 +1,454 @@
+"""A simulator for membership alone: the gossip of a whole community in virtual time.
+
+It runs :class:`~dcnr.membership.gossip.Gossip` as it is. Simulated are the links: latency, lost messages, partitions, and peers that
+come, are killed, lose their power, or are hostile. Times are in seconds.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from heapq import heappop, heappush
+from typing import Any
+
+from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
+from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
+from dcnr.ids import Incarnation, PeerId, Sha256
+from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
+from dcnr.membership import community as membership
+from dcnr.membership.community import ORCHESTRATOR
+from dcnr.membership.discovery import REMEMBERED, Candidate, remembered_bytes
+from dcnr.membership.gossip import Gossip, Presence
+from dcnr.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
+from dcnr.protocol import messages as m
+from dcnr.trust.charter import Charter, Charters, id_of
+
+LATENCY_S = (0.005, 0.15)
+DIAL_BYTES = 4000
+"""What each side sends to open a link between PNodes: handshakes of TCP and TLS with a certificate of 500 bytes, introduction, first
+frames. Those with orchestrators exist anyway."""
+SLOW_S = 3.0
+"""Every message from or to a slow peer may take so much longer."""
+RETRANSMISSION_S = 1.0
+PATIENCE_S = 30.0
+"""For so long after a division of the network, a verdict on a living peer is no mistake."""
+
+
+class CheapKey:
+    """Stands in for an Ed25519 key: signing and verifying take 1 microsecond, and everybody could forge a signature."""
+
+    def __init__(self, seed: bytes) -> None:
+        self.key = hashlib.blake2b(seed, digest_size=32).digest()
+
+    def sign(self, data: bytes) -> bytes:
+        return hashlib.blake2b(data, key=self.key, digest_size=64).digest()
+
+
+def verify_cheaply(key: bytes, signature: bytes, data: bytes) -> bool:
+    return hashlib.blake2b(data, key=key[:64], digest_size=64).digest() == signature
+
+
+class SharedCommunity(membership.Community):
+    """What all peers know of their community. Records are decoded once for all, which saves most of the memory."""
+
+    def __init__(self, charters: Charters, verify: Verify) -> None:
+        super().__init__(charters, verify)
+        self._decoded = lru_cache(1 << 17)(super().record)
+
+    def record(self, signed: m.Signed) -> PeerRecord:
+        return self._decoded(signed)
+
+
+def founded(orchestrators: Sequence[Signer], verify: Verify) -> SharedCommunity:
+    """A community with these orchestrators. Nobody checks who has signed its charter."""
+    names = tuple(signer.key.hex() for signer in orchestrators)
+    charter = Charter(
+        name="simulated",
+        keys=names[:1],
+        orchestrators=names,
+        open=True,
+    )
+    payload = charter.to_bytes()
+    charters = Charters(id_of(payload), lambda envelope: (envelope, frozenset(names[:1])))
+    charters.offer([payload])
+    return SharedCommunity(charters, verify)
+
+
+class Listed:
+    """The addresses of orchestrators in an invite. Real PNodes dial them by :mod:`dcnr.pnode.links`."""
+
+    def __init__(self, addresses: Iterable[str]) -> None:
+        self._candidates = tuple(Candidate(addresses=(address,)) for address in addresses)
+
+    def candidates(self) -> Sequence[Candidate]:
+        return self._candidates
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Peer:
+    """One process. After a restart there is a new one with the same key."""
+
+    signer: Signer
+    record: PeerRecord
+    gossip: Gossip
+    out: list[Effect]
+    born: float
+    orchestrates: bool
+    hostile: bool = False
+    slow: bool = False
+    alive: bool = True
+    died: float = 0.0
+    side: int = 0
+    """Peers on different sides do not reach each other."""
+    links: dict[PeerId, Peer] = field(default_factory=dict)
+    idle: int = 0
+    """Links that exist for membership alone: between PNodes."""
+    sent_bytes: int = 0
+    received_bytes: int = 0
+    home: dict[str, bytes] = field(default_factory=dict)
+    noticed_s: dict[PeerId, float] = field(default_factory=dict)
+    """After how long each orchestrator has noticed its death."""
+    seen: int = 0
+    """Of an orchestrator: the changes of its view that were evaluated."""
+
+    @property
+    def id(self) -> PeerId:
+        return self.record.peer
+
+
+class Community:
+    """``orchestrators`` is the number of those that the charter names; they are started first, and PNodes know the addresses of
+    the first two. ``loss`` is the share of messages that get lost, ``slow`` that of PNodes on busy machines."""
+
+    def __init__(
+        self,
+        *,
+        orchestrators: int,
+        seed: int,
+        loss: float = 0.0,
+        slow: float = 0.0,
+        limits: Limits = LIMITS,
+        new_key: Callable[[bytes], Signer] = CheapKey,
+        verify: Verify = verify_cheaply,
+    ) -> None:
+        self.now = 0.0
+        self.loss = loss
+        self.slow = slow
+        self.limits = limits
+        self.random = random.Random(seed)
+        self.peers: dict[PeerId, Peer] = {}
+        """The newest process of each key, dead ones included."""
+        self.events: list[tuple[PeerId, str]] = []
+        self.messages = 0
+        self.mistakes = 0
+        """Verdicts of orchestrators on peers that were alive and within reach."""
+        self.revived = 0
+        """Dead peers that an orchestrator counted as alive after it had noticed their death."""
+        self._new_key = new_key
+        self._seed = seed
+        self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
+        self._count = 0
+        self._started = 0
+        self._at: dict[str, Peer] = {}
+        self._split_at = 0.0
+        self._stolen: list[m.AgedRecord] = []
+        keys = [self._next_key() for _ in range(orchestrators)]
+        self.community = founded(keys, verify)
+        self.bootstrap: tuple[str, ...] = ()
+        """What an invite contains."""
+        first = self.start(keys[0], role=ORCHESTRATOR)
+        # Orchestrators know each other from the store.
+        known = remembered_bytes([Candidate(peer=first.id, addresses=first.record.addresses)])
+        others = [self.start(key, role=ORCHESTRATOR, home={REMEMBERED: known}) for key in keys[1:]]
+        self.orchestrators = [first, *others]
+        self.bootstrap = tuple(a for peer in self.orchestrators[:2] for a in peer.record.addresses)
+
+    # --- processes ------------------------------------------------------------------------------------------
+
+    def _next_key(self) -> Signer:
+        self._started += 1
+        return self._new_key(f"{self._seed}/{self._started}".encode())
+
+    def start(
+        self,
+        signer: Signer | None = None,
+        *,
+        role: str = "pnode",
+        hostile: bool = False,
+        home: dict[str, bytes] | None = None,
+        boot: int = 1,
+        peer: PeerId | None = None,
+    ) -> Peer:
+        """Start a process, with a new key, or that of an earlier one and its ``home``."""
+        signer = signer or self._next_key()
+        self._count += 1
+        number = self._count
+        address = f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}:7400"
+        record = PeerRecord(
+            peer=peer or peer_of(signer.key),
+            incarnation=Incarnation(boot=boot, nonce=f"{self.random.getrandbits(128):032x}"),
+            sequence=1,
+            role=role,
+            addresses=(address,),
+            certificate=Sha256(hashlib.sha256(signer.key).hexdigest()),
+            community=self.community.id,
+            version_min=PROTOCOL_VERSION_MIN,
+            version_max=PROTOCOL_VERSION_MAX,
+        )
+        out: list[Effect] = []
+        home = {} if home is None else home
+        gossip = Gossip(
+            presence=Presence(
+                record=sign(signer, RECORD, record.to_bytes()), signer=signer, remembered=home.get(REMEMBERED)
+            ),
+            community=self.community,
+            registered=self._registered if role == ORCHESTRATOR else lambda peer: (),
+            in_use=lambda peer: False,
+            emit=lambda kind, data: self.events.append((record.peer, kind)),
+            sources=[Listed(self.bootstrap)],
+            limits=self.limits,
+            seed=number,
+            out=out,
+        )
+        started = Peer(
+            signer=signer,
+            record=record,
+            gossip=gossip,
+            orchestrates=role == ORCHESTRATOR,
+            out=out,
+            born=self.now,
+            hostile=hostile,
+            slow=role != ORCHESTRATOR and self.random.random() < self.slow,
+            home=home,
+        )
+        self.peers[record.peer] = started
+        self._at[address] = started
+        self.after(0.0, self._tick, started)
+        return started
+
+    def _registered(self, peer: PeerId) -> tuple[str, ...]:
+        """PNodes register with all orchestrators."""
+        known = self.peers.get(peer)
+        return () if known is None else known.record.addresses
+
+    def kill(self, peer: Peer, *, silently: bool = False) -> None:
+        """End a process. ``silently``: its machine has lost power, so that nobody closes its connections."""
+        peer.alive, peer.died = False, self.now
+        for address in peer.record.addresses:
+            self._at.pop(address, None)
+        for other in list(peer.links.values()):
+            after = self.limits.red_after_s + self.random.random() if silently else self._latency()
+            self.after(after, self._unlink, other, peer)
+
+    def churn(self, per_hour: float, until: float) -> None:
+        """Replace this share of the PNodes in an hour, at random times. Half of the new ones were there before."""
+        pnodes = [peer for peer in self.living() if not peer.orchestrates]
+        wait_s = self.random.expovariate(per_hour * len(pnodes) / 3600)
+        if self.now + wait_s < until:
+            self.after(wait_s, self._replace, per_hour, until)
+
+    def _replace(self, per_hour: float, until: float) -> None:
+        pnodes = [peer for peer in self.living() if not peer.orchestrates]
+        self.kill(self.random.choice(pnodes), silently=self.random.random() < 0.5)
+        away = [peer for peer in self.peers.values() if not peer.alive and not peer.orchestrates]
+        if self.random.random() < 0.5:
+            self.restart(self.random.choice(away))
+        else:
+            self.start()
+        self.churn(per_hour, until)
+
+    def restart(self, peer: Peer) -> Peer:
+        """Start a process of the same home, at another address."""
+        boot = peer.record.incarnation.boot + 1
+        started = self.start(peer.signer, role=peer.record.role, home=peer.home, boot=boot, peer=peer.id)
+        started.side = peer.side
+        if peer in self.orchestrators:
+            self.orchestrators[self.orchestrators.index(peer)] = started
+        return started
+
+    def split(self, side_of: Callable[[Peer], int]) -> None:
+        """Divide the network into sides, or join them again."""
+        self._split_at = self.now
+        for peer in self.peers.values():
+            peer.side = side_of(peer)
+        for peer in self.peers.values():
+            for other in list(peer.links.values()):
+                if peer.side != other.side:
+                    self.after(self.limits.red_after_s + self.random.random(), self._unlink, peer, other)
+
+    # --- what is known --------------------------------------------------------------------------------------
+
+    def living(self, older_s: float = 0.0) -> list[Peer]:
+        """Honest processes that have run for so long."""
+        return [p for p in self.peers.values() if p.alive and not p.hostile and self.now - p.born >= older_s]
+
+    def known_share(self, older_s: float) -> float:
+        """The share of living peers that every living orchestrator counts as alive."""
+        living = {peer.id for peer in self.living(older_s)}
+        known = set(living)
+        for orchestrator in self.orchestrators:
+            if orchestrator.alive:
+                known &= {orchestrator.id, *(record.peer for record in orchestrator.gossip.living())}
+        return len(known) / len(living)
+
+    # --- virtual time ---------------------------------------------------------------------------------------
+
+    def run(self, duration_s: float) -> None:
+        """Let so much time pass."""
+        end = self.now + duration_s
+        queue = self._queue
+        while queue and queue[0][0] <= end:
+            self.now, _, act, arguments = heappop(queue)
+            act(*arguments)
+        self.now = end
+
+    def after(self, delay_s: float, act: Callable[..., object], *arguments: Any) -> None:
+        self._count += 1
+        heappush(self._queue, (self.now + delay_s, self._count, act, arguments))
+
+    def _latency(self) -> float:
+        return self.random.uniform(*LATENCY_S)
+
+    def _tick(self, peer: Peer) -> None:
+        if not peer.alive:
+            return
+        peer.gossip.time_passed(Instant(self.now))
+        # Signs of life on the links that exist for membership alone.
+        alive = int(peer.idle * FRAMING_BYTES * self.limits.gossip_interval_s / self.limits.heartbeat_interval_s)
+        peer.sent_bytes += alive
+        peer.received_bytes += alive
+        if peer.hostile:
+            self._do_harm(peer)
+        self._perform(peer)
+        if peer.orchestrates:
+            self._evaluate(peer)
+        deadline = peer.gossip.deadline()
+        assert deadline is not None
+        self.after(deadline - self.now, self._tick, peer)
+
+    def _perform(self, peer: Peer) -> None:
+        for effect in peer.out:
+            if isinstance(effect, Send):
+                self._send(peer, effect.peer, effect.message)
+            elif isinstance(effect, Dial):
+                self._dial(peer, effect)
+            elif isinstance(effect, Persist):
+                peer.home[effect.key] = effect.data
+            elif isinstance(effect, Close) and (other := self._drop(peer, effect.peer)) is not None:
+                self.after(self._latency(), self._unlink, other, peer, effect.reason)
+        peer.out.clear()
+
+    def _send(self, peer: Peer, target: PeerId, message: m.Message) -> None:
+        other = peer.links.get(target)
+        if other is None:
+            return
+        size = line_bytes(message)
+        self.messages += 1
+        peer.sent_bytes += size
+        if self.random.random() >= self.loss and peer.side == other.side:
+            delay_s = self._latency() + (self.random.random() * SLOW_S if peer.slow or other.slow else 0.0)
+            self.after(delay_s, self._deliver, other, peer, message, size)
+
+    def _deliver(self, peer: Peer, source: Peer, message: m.Message, size: int) -> None:
+        if peer.alive and peer.links.get(source.id) is source:
+            peer.received_bytes += size
+            if peer.hostile and not source.hostile and isinstance(message, m.PeerRecords):
+                self._stolen += message.records  # Hostile peers share what any of them has seen.
+                del self._stolen[:-1000]
+            received = Received(peer=source.id, incarnation=source.record.incarnation, message=message)
+            peer.gossip.handle(Instant(self.now), received)
+            self._perform(peer)
+
+    def _dial(self, peer: Peer, dial: Dial) -> None:
+        other = self._at.get(dial.addresses[0])
+        reachable = other is not None and other.side == peer.side and dial.peer in ("", other.id)
+        took_s = 2 * self._latency()
+        while self.random.random() < self.loss:
+            took_s += RETRANSMISSION_S
+        if reachable and took_s < self.limits.dial_timeout_s:
+            self.after(took_s, self._link, peer, other, dial)
+        else:
+            self.after(self.limits.dial_timeout_s, self._refuse, peer, dial)
+
+    def _link(self, peer: Peer, other: Peer, dial: Dial) -> None:
+        if not (peer.alive and other.alive):
+            self._refuse(peer, dial)
+            return
+        if other.id in peer.links:
+            return
+        for one, two, address in ((peer, other, dial.addresses[0]), (other, peer, peer.record.addresses[0])):
+            one.links[two.id] = two
+            if not (one.orchestrates or two.orchestrates):
+                one.idle += 1
+                one.sent_bytes += DIAL_BYTES
+                one.received_bytes += DIAL_BYTES
+            up = LinkUp(peer=two.id, incarnation=two.record.incarnation, role=two.record.role, address=address)
+            one.gossip.handle(Instant(self.now), up)
+        self._perform(peer)
+        self._perform(other)
+
+    def _refuse(self, peer: Peer, dial: Dial) -> None:
+        if peer.alive and dial.peer not in peer.links:
+            peer.gossip.handle(
+                Instant(self.now), LinkDown(peer=dial.peer, reason="no answer", address=dial.addresses[0])
+            )
+            self._perform(peer)
+
+    def _drop(self, peer: Peer, target: PeerId) -> Peer | None:
+        other = peer.links.pop(target, None)
+        if other is not None:
+            peer.idle -= not (peer.orchestrates or other.orchestrates)
+        return other
+
+    def _unlink(self, peer: Peer, other: Peer, reason: str = "silent") -> None:
+        if peer.alive and peer.links.get(other.id) is other:
+            self._drop(peer, other.id)
+            peer.gossip.handle(Instant(self.now), LinkDown(peer=other.id, reason=reason))
+            self._perform(peer)
+
+    def _evaluate(self, orchestrator: Peer) -> None:
+        """Compare what an orchestrator has found out with the truth."""
+        view = orchestrator.gossip.view
+        for known in view.changed_after(orchestrator.seen, len(view)):
+            peer = self.peers.get(known.record.peer)
+            if peer is None or peer.record.incarnation != known.record.incarnation:
+                continue
+            if peer.side != orchestrator.side:
+                continue
+            if known.gone and peer.alive:
+                self.mistakes += self.now - self._split_at > PATIENCE_S
+            elif known.gone:
+                peer.noticed_s.setdefault(orchestrator.id, self.now - peer.died)
+            elif not peer.alive and orchestrator.id in peer.noticed_s:
+                self.revived += 1
+        orchestrator.seen = view.changes
+
+    # --- hostile peers --------------------------------------------------------------------------------------
+
+    def _do_harm(self, peer: Peer) -> None:
+        """Lie to everybody: old records as new ones, forged ones, invented peers, false suspicions and verdicts."""
+        if not self._stolen:
+            return
+        stolen = self.random.choice(self._stolen)
+        victim = self.community.record(stolen.record)
+        key = self._new_key(self.random.randbytes(8))
+        invented = replace(
+            victim, peer=peer_of(key.key), incarnation=Incarnation(boot=1, nonce="0" * 32), addresses=("10.255.0.1:1",)
+        )
+        forged = replace(stolen.record, body=victim.to_bytes().replace(b"pnode", b"pnodf"))
+        seen = m.PeerVersion(
+            peer=victim.peer, boot=victim.incarnation.boot, nonce="", sequence=victim.sequence + 1, gone=True
+        )
+        lies: list[m.Message] = [
+            m.PeerRecords(records=(m.AgedRecord(record=stolen.record, age_s=0),)),
+            m.PeerRecords(records=(m.AgedRecord(record=sign(key, RECORD, invented.to_bytes()), age_s=0),)),
+            m.PeerRecords(records=(m.AgedRecord(record=forged, age_s=0),)),
+            m.Probe(peer=victim.peer, boot=victim.incarnation.boot, sequence=victim.sequence),
+            m.PeerVersions(versions=(seen,)),
+            m.ProbeAnswer(peer=victim.peer),
+        ]
+        for target in peer.links:
+            peer.out.append(Send(peer=target, message=self.random.choice(lies)))

@@ -1,0 +1,89 @@
+"""The simulated executor of a PNode that misbehaves on purpose: other hashes take the place of wrong tensors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.worker import Executor, state_sha256
+from dcnr.machine import TensorRef
+from dcnr.pnode.audit.misbehaving import Change, Lie, Misbehaviour
+from dcnr.pnode.tasks import Backward, Forward, Snapshot, States, Task, Update
+
+Sent = tuple[Digest, tuple[int, ...], str]
+"""A tensor's value, shape and dtype."""
+
+
+class MisbehavingExecutor(Executor):
+    """The twin of :class:`dcnr.compute.misbehaving.MisbehavingExecutor`."""
+
+    def __init__(self, table: Table, oracles: Sequence[Oracle], kind: str) -> None:
+        super().__init__(table, oracles, all_honest=False)
+        self._misbehaviour = Misbehaviour(kind)
+        self._last: dict[tuple[bool, int], list[Sent]] = {}
+        """The right results of the last microbatch, by (whether forward, segment)."""
+
+    def execute(self, task: Task) -> Any:
+        lie = self._misbehaviour.lie(task)
+        if lie is None:
+            return super().execute(task)
+        match task:
+            case Forward():
+                given = self._values(task.inputs)
+                forward = super().execute(task)
+                return replace(forward, outputs=self._sent(lie, (True, task.segment.index), given, forward.outputs))
+            case Backward():
+                given = self._values(task.grads)
+                backward = super().execute(task)
+                return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
+            case Update() if lie.change is Change.FLIPPED:
+                return super().execute(replace(task, grad_scale=-task.grad_scale))
+            case Update():
+                with self._put_back(task.states):
+                    update = super().execute(task)
+                states = self._states(task.states).items() if task.hashes else ()
+                hashes = tuple((v, state_sha256(state)) for v, state in states)
+                return replace(update, hashes=hashes)
+            case Snapshot():
+                with self._put_back(task.states) as found:
+                    for state in found:
+                        state.weights = digest("corrupt", state.weights)
+                    return super().execute(task)
+            case _:
+                raise AssertionError(f"no lie about {task!r}")
+
+    def _values(self, refs: Sequence[TensorRef]) -> list[Sent]:
+        return [(self._table.get(ref.handle), ref.shape, ref.dtype) for ref in refs]
+
+    def _sent(
+        self, lie: Lie, of: tuple[bool, int], given: list[Sent], results: tuple[TensorRef, ...]
+    ) -> tuple[TensorRef, ...]:
+        """What is sent in place of ``results``. ``given``: the inputs of the task."""
+        right, last = self._values(results), self._last.get(of, [])
+        self._last[of] = right
+        others = [*given, *last] if lie.change is Change.COPIED else last
+        wrong = []
+        for ref, (value, shape, dtype) in zip(results, right, strict=True):
+            if lie.change in (Change.COPIED, Change.STALE):
+                found = next((other for other, *kind in others if kind == [shape, dtype]), value)
+            else:
+                part = {Change.ZERO: "", Change.NAN: NAN}.get(lie.change, value)
+                found = digest(lie.change.name, lie.noise, part)
+            self._table.release(ref.handle)
+            wrong.append(self._table.tensor(found, f"{lie.change.name} result", shape, dtype, digest=found))
+        return tuple(wrong)
+
+    @contextmanager
+    def _put_back(self, states: States) -> Iterator[list[State]]:
+        """Afterwards, the weights are those from before."""
+        found = list(self._states(states).values())
+        before = [state.weights for state in found]
+        try:
+            yield found
+        finally:
+            for state, weights in zip(found, before, strict=True):
+                state.weights = weights

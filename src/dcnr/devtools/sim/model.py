@@ -1,0 +1,315 @@
+"""The simulated process for complete models: runs ``dcnr.pnode.data_parallel.tasks`` with hash chains, and compares with the oracle.
+
+A sum has the digest of each gradient in it, so that sums can be added in any order, like whole numbers. Slices share the digests among
+them, and each says which one it is.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from typing import Any, Final
+
+from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.worker import ComputeError
+from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.model.graph import json_bytes
+from dcnr.pnode.audit.misbehaving import KINDS, Change, wrong_gradient
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.session.record import Record
+from dcnr.session.shards import SLICES_MOST
+
+Home = dict[tuple[SessionId, Sha256], bytes]
+Gradients = dict[int, Mapping[str, Digest]]
+"""By microbatch, of each use of a weight."""
+_EARLIER: Final = "earlier "
+_NAME: Final = "slice {2} of {3} of the {0} of step {1}"
+
+
+@dataclass(slots=True, kw_only=True)
+class _Step:
+    weights: Mapping[VNodeId, Digest]
+    waiting: Gradients = field(default_factory=dict)
+    credited: set[int] = field(default_factory=set)
+    sum: Gradients = field(default_factory=dict)
+    gathered: list[Gradients] = field(default_factory=list)
+    """By slice."""
+    added: set[t.AddSum] = field(default_factory=set)
+
+
+class ModelExecutor:
+    """One per process life. It has one session at a time."""
+
+    def __init__(
+        self,
+        table: Table,
+        oracles: Sequence[Oracle],
+        snapshots: Home,
+        guarded: Home,
+        not_finite: tuple[VNodeId, int] | None = None,
+        *,
+        all_honest: bool = True,
+        misbehave: str = "",
+    ) -> None:
+        """``misbehave``: how it lies (:data:`dcnr.pnode.audit.misbehaving.KINDS`)."""
+        self._all_honest, self._misbehave = all_honest, misbehave
+        self._table = table
+        self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
+        self._snapshots, self._guarded = snapshots, guarded
+        self._not_finite = not_finite
+        self.session = SessionId("")
+        self._oracle: Oracle | None = None
+        self._updates = False
+        self.step = 0
+        self._weights: dict[VNodeId, Digest] = {}
+        self._steps: dict[int, _Step] = {}
+        """Those for which the weights are here."""
+
+    def execute(self, task: Any) -> Any:
+        """Raises :class:`ComputeError` if the real process would fail, and :class:`Violation` for a violated invariant."""
+        match task:
+            case t.Open():
+                return self._open(task)
+            case t.Close():
+                self._oracle = None
+                return t.Closed()
+            case t.Measure():
+                return t.Measured(numeric_class="", class_facts=(), gflops=1.0)
+            case _ if self._oracle is None:
+                raise ComputeError("no session is open here")
+            case t.Microbatch():
+                return self._compute(self._oracle, task)
+            case t.Credit():
+                return self._credit(task)
+            case t.Forget(step=step, microbatches=microbatches):
+                now = self._expect(step)
+                for microbatch in microbatches:
+                    now.waiting.pop(microbatch, None)
+                    if microbatch in now.sum:
+                        now.credited -= now.sum.keys()
+                        now.sum = {}
+                now.credited.difference_update(microbatches)
+                return t.Credited(missing=())
+            case t.WriteSum():
+                return self._write_sum(task)
+            case t.AddSlices():
+                return self._add_slices(task)
+            case t.AddSum():
+                return self._add(task)
+            case t.UpdateModel():
+                return self._update(self._oracle, task)
+            case t.ApplyUpdate(step=step, slices=slices):
+                self._expect(step, next=True)
+                self._weights = self._weights | self._read_slices("update", step, slices)
+                self._now_after(self._oracle, step)
+                return t.Applied(seconds=0.0)
+            case t.WriteStates(vnodes=vnodes):
+                return self._write_states(self._oracle, vnodes)
+            case t.WriteWeights(slices=slices):
+                earlier = {VNodeId(_EARLIER + vnode): each for vnode, each in self._earlier().items()}
+                return self._write_slices("weights", self._weights | earlier, slices)
+            case _:
+                raise AssertionError(f"not a task for a model: {task!r}")
+
+    # --- objects --------------------------------------------------------------------------------------------
+
+    def _write(self, name: tuple[str, int, int, int], content: Any) -> t.Written:
+        """``name``: the kind, the step, the slice, and the number of slices."""
+        assert 0 <= name[2] < name[3] <= SLICES_MOST, name
+        data = json_bytes({"name": name, "content": content})
+        sha256 = Sha256(hashlib.sha256(data).hexdigest())
+        self._snapshots[t.shared(self.session), sha256] = data
+        return t.Written(sha256=sha256, size_bytes=len(data))
+
+    def _write_slices(self, kind: str, weights: Mapping[VNodeId, Digest], slices: int) -> t.Sliced:
+        return t.Sliced(
+            slices=tuple(
+                self._write((kind, self.step, index, slices), _slice(weights, index, slices)) for index in range(slices)
+            )
+        )
+
+    def _read_slice(self, name: tuple[str, int, int, int], sha256: Sha256, invariant: str) -> Any:
+        value = self._read(t.shared(self.session), sha256)
+        if tuple(value["name"]) != name:
+            raise Violation(invariant, f"{_NAME.format(*value['name'])} counts as {_NAME.format(*name)}")
+        return value["content"]
+
+    def _read_slices(self, kind: str, step: int, slices: Sequence[Sha256]) -> dict[VNodeId, Digest]:
+        if not slices:
+            raise Violation("Oracle", f"all slices of the {kind} of step {step} are missing")
+        found: dict[VNodeId, Digest] = {}
+        for index, sha256 in enumerate(slices):
+            found |= self._read_slice((kind, step, index, len(slices)), sha256, "Oracle")
+        return found
+
+    def _read(self, session: SessionId, sha256: Sha256) -> Any:
+        data = self._snapshots.get((session, sha256)) or self._guarded.get((session, sha256))
+        if data is None:
+            raise ComputeError(f"{sha256[:12]} is not in the home")
+        return json.loads(data)
+
+    def _open(self, task: t.Open) -> t.Opened:
+        recipe = Record.from_bytes(task.record.encode()).recipe
+        oracle = self._oracle = self._oracles[recipe.seed]
+        self.session, self._updates = task.session, task.updates
+        found = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}
+        for vnode, sha256 in task.states:
+            state = self._read(task.session, sha256)
+            found |= {vnode: state["weights"], VNodeId(_EARLIER + vnode): state.get("earlier", state["weights"])}
+        if task.weights:
+            found |= self._read_slices("weights", task.step, task.weights)
+        self._weights = {vnode: found[vnode] for vnode in oracle.kernels.stateful}
+        earlier = {vnode: found.get(VNodeId(_EARLIER + vnode), each) for vnode, each in self._weights.items()}
+        self._steps = {task.step + 1: _Step(weights=earlier)}
+        self._now_after(oracle, task.step)
+        definition = oracle.network.definition
+        columns = dict.fromkeys(
+            (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
+        )
+        read = _version(recipe.forward_version(task.step + 1), self._steps[task.step + 1].weights)
+        return t.Opened(columns=tuple(columns), version=_version(self.step, self._weights), earlier=read, seconds=0.0)
+
+    def _earlier(self) -> Mapping[VNodeId, Digest]:
+        """Without a delay, there are none."""
+        return self._steps[self.step + 1].weights if len(self._steps) > 1 else {}
+
+    def _now_after(self, oracle: Oracle, step: int) -> None:
+        self.step = step
+        self._steps.pop(step, None)
+        self._steps[step + 1 + oracle.recipe.delay] = _Step(weights=self._weights)
+        for number, each in self._steps.items():
+            if self._all_honest and each.weights != oracle.state(oracle.recipe.forward_version(number)):
+                raise Violation("Oracle", f"a process has other weights for step {number} than the oracle")
+
+    def _write_states(self, oracle: Oracle, vnodes: tuple[VNodeId, ...]) -> t.StatesWritten:
+        written = []
+        for vnode in vnodes:
+            version, earlier = oracle.version(vnode, self.step), self._earlier().get(vnode, "")
+            data = State(vnode=vnode, weights=self._weights[vnode], version=version, earlier=earlier).to_bytes()
+            sha256 = Sha256(hashlib.sha256(data).hexdigest())
+            self._snapshots[self.session, sha256] = data
+            written.append((vnode, sha256, len(data)))
+        return t.StatesWritten(states=tuple(written))
+
+    # --- microbatches and sums ------------------------------------------------------------------------------
+
+    def _expect(self, step: int, *, next: bool = False) -> _Step:
+        if step not in self._steps or (next and step != self.step + 1):
+            raise ComputeError(f"the weights are those after step {self.step}, not for step {step}")
+        return self._steps[step]
+
+    def _compute(self, oracle: Oracle, task: t.Microbatch) -> t.MicrobatchDone:
+        now = self._expect(task.step)
+        losses, gradients, rows = oracle.computed(task.step, task.microbatch, now.weights)
+        given = [self._table.get(column.handle) for column in task.columns]
+        if not set(rows) <= set(given):
+            raise Violation("Oracle", f"microbatch {task.step}/{task.microbatch} gets other rows")
+        if (change := wrong_gradient(self._misbehave, task.step, task.microbatch)) is not None:
+            gradients = {
+                use: NAN if change is Change.NAN else digest(change.name, value) for use, value in gradients.items()
+            }
+        now.waiting[task.microbatch] = gradients
+        finite = not any(NAN in value for value in gradients.values())
+        return t.MicrobatchDone(losses=losses, squares=(), finite=finite, seconds=0.01)
+
+    def _credit(self, task: t.Credit) -> t.Credited:
+        now = self._expect(task.step)
+        missing = [number for number in task.microbatches if number not in (*now.waiting, *now.credited)]
+        for number in task.microbatches:
+            if number in now.waiting and number not in now.credited:
+                now.sum[number] = now.waiting.pop(number)
+                now.credited.add(number)
+        for number in task.dropped:
+            now.waiting.pop(number, None)
+        return t.Credited(missing=tuple(missing))
+
+    def _write_sum(self, task: t.WriteSum) -> t.Sliced:
+        now = self._expect(task.step)
+        found, now.sum = dict(sorted(now.sum.items())), {}
+        contents = [
+            [(number, _slice(gradients, index, task.slices)) for number, gradients in found.items()]
+            for index in range(task.slices if found else 0)
+        ]
+        digests = tuple(map(_digest, contents)) if task.digests else ()
+        if self._misbehave and KINDS[self._misbehave].change is Change.CORRUPT:
+            contents = [[(number, dict.fromkeys(each, "corrupt")) for number, each in content] for content in contents]
+        slices = (self._write(("sum", task.step, index, task.slices), each) for index, each in enumerate(contents))
+        return t.Sliced(slices=tuple(slices), microbatches=tuple(found), digests=digests)
+
+    def _include(
+        self, total: Gradients, task: t.AddSum | t.AddSlices, sha256: Sha256, microbatches: t.Microbatches
+    ) -> None:
+        name = "sum", task.step, task.slice, task.slices
+        found = dict(self._read_slice(name, sha256, "CountedOnce"))
+        if tuple(found) != microbatches:
+            raise Violation("CountedOnce", f"a sum of {list(found)} counts as {microbatches}")
+        if twice := found.keys() & total.keys():
+            raise Violation("CountedOnce", f"microbatches {sorted(twice)} are twice in {_NAME.format(*name)}")
+        total |= found
+
+    def _add_slices(self, task: t.AddSlices) -> t.Written | t.Unusable:
+        if not task.parts:
+            raise ComputeError("there are no slices to add")
+        total: Gradients = {}
+        for number, ((sha256, microbatches), signed) in enumerate(zip_longest(task.parts, task.digests)):
+            try:
+                content = self._read(t.shared(self.session), sha256)["content"]
+            except ComputeError as error:
+                return t.Unusable(part=number, reason=str(error))
+            if signed and _digest(content) != signed:
+                return t.Unusable(part=number, reason="it is not what was signed")
+            self._include(total, task, sha256, microbatches)
+        return self._write(("sum", task.step, task.slice, task.slices), sorted(total.items()))
+
+    def _add(self, task: t.AddSum) -> t.Gathered:
+        now = self._expect(task.step, next=True)
+        now.gathered = now.gathered or [{} for _ in range(task.slices)]
+        if len(now.gathered) != task.slices:
+            raise Violation("CountedOnce", f"step {task.step} has {len(now.gathered)} and {task.slices} slices")
+        if task not in now.added:
+            self._include(now.gathered[task.slice], task, task.sha256, task.microbatches)
+            now.added.add(task)
+        return t.Gathered(microbatches=len(now.gathered[task.slice]))
+
+    def _update(self, oracle: Oracle, task: t.UpdateModel) -> t.ModelUpdated:
+        now = self._expect(task.step, next=True)
+        numbers = list(range(oracle.recipe.microbatches))
+        sums: dict[VNodeId, list[Digest]] = {}
+        for index, found in enumerate(now.gathered or [{}]):
+            if sorted(found) != numbers:
+                raise Violation(
+                    "CountedOnce", f"step {task.step} is updated with microbatches {sorted(found)} in slice {index}"
+                )
+            sums |= {VNodeId(use): [found[number][use] for number in numbers] for use in found[0]}
+        after, scale = oracle.updated(task.step, self._weights, sums)
+        changes = {vnode: after[vnode] for vnode in oracle.kernels.updated}
+        self._weights = dict(after)
+        self._now_after(oracle, task.step)
+        not_finite = tuple(
+            vnode for vnode in oracle.kernels.updated if self._not_finite == (vnode, task.step) or NAN in after[vnode]
+        )
+        return t.ModelUpdated(
+            update=t.Sliced(slices=()) if not_finite else self._write_slices("update", changes, task.slices),
+            version="" if not_finite else _version(self.step, self._weights),
+            grad_scale=scale,
+            metrics=(),
+            not_finite=not_finite,
+            seconds=0.0,
+        )
+
+
+def _version(step: int, weights: Mapping[VNodeId, Digest]) -> str:
+    return _digest([step, sorted(weights.items())])
+
+
+def _digest(content: Any) -> Sha256:
+    return Sha256(hashlib.sha256(json_bytes(content)).hexdigest())
+
+
+def _slice(digests: Mapping[Any, Digest], index: int, slices: int) -> dict[Any, Digest]:
+    return {key: digests[key] for key in sorted(digests)[index::slices]}

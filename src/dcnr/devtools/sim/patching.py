@@ -1,0 +1,93 @@
+"""Loads the state machines that a run uses, and the client library. Patches plant bugs: each replaces one line of their source, in copies of the modules that
+only this run sees."""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import sys
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+_KEPT = frozenset(
+    {
+        "dcnr.pnode.tasks",
+        "dcnr.pnode.data_parallel.tasks",
+        "dcnr.orchestrator.placement.problem",
+        "dcnr.store.mirror.markers",
+    }
+)
+"""Modules whose classes the simulator itself uses. They cannot be patched."""
+_ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.store.mirror")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Patch:
+    """``old``, which occurs once in ``module``, becomes ``new``."""
+
+    module: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machines:
+    pnode: Any
+    orchestrator: Any
+    solve: Any
+    client: Any
+    starting: Any
+
+
+@lru_cache(maxsize=4)
+def load(patches: tuple[Patch, ...]) -> Machines:
+    """The state machines, with patches if there are any. Their modules import nothing later, so nobody else sees the copies."""
+    if not patches:
+        return _loaded()
+    # Roles never import each other, so the others stay as they are.
+    roles = tuple(role for role in _ROLES if any(patch.module.startswith(role) for patch in patches))
+    saved = {n: x for n, x in sys.modules.items() if n.startswith(roles) and n not in (*_KEPT, *_ROLES)}
+    for name in saved:
+        del sys.modules[name]
+    try:
+        for patch in patches:
+            _load_patched(patch)
+        return _loaded()
+    finally:
+        for name in [n for n in sys.modules if n.startswith(roles) and n not in (*_KEPT, *_ROLES)]:
+            del sys.modules[name]
+        sys.modules.update(saved)
+        for name, module in saved.items():
+            package, _, attribute = name.rpartition(".")
+            setattr(sys.modules[package], attribute, module)
+
+
+def _load_patched(patch: Patch) -> None:
+    module = sys.modules.get(patch.module)
+    spec = importlib.util.find_spec(patch.module)
+    assert spec is not None
+    assert spec.origin is not None
+    source = getattr(module, "patched_source", None)
+    if source is None:
+        with open(spec.origin, encoding="utf-8") as file:
+            source = file.read()
+    if source.count(patch.old) != 1:
+        raise ValueError(f"{patch.old!r} occurs {source.count(patch.old)} times in {patch.module}, not once")
+    source = source.replace(patch.old, patch.new)
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[patch.module] = module
+    module.__dict__["patched_source"] = source
+    exec(compile(source, spec.origin, "exec"), module.__dict__)
+    package, _, attribute = patch.module.rpartition(".")
+    setattr(sys.modules[package], attribute, module)
+
+
+def _loaded() -> Machines:
+    return Machines(
+        pnode=importlib.import_module("dcnr.pnode.pnode").PNodeMachine,
+        orchestrator=importlib.import_module("dcnr.orchestrator.orchestrator").OrchestratorMachine,
+        solve=importlib.import_module("dcnr.orchestrator.placement.search").solve,
+        client=importlib.import_module("dcnr.client.requests").Requests,
+        starting=importlib.import_module("dcnr.store.mirror.starting"),
+    )

@@ -1,0 +1,75 @@
+"""Releases in the simulated store."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import Final
+
+from dcnr.devtools.sim.compute import Oracle, State
+from dcnr.ids import Sha256
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.network import Network
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.session.dataset import TokenizerRef
+from dcnr.session.release import Release, Weights, description_key, entry_key, weights_key
+
+ANSWERING: Final = ("answers one", "answers two")
+"""Releases of a model that answers questions. The first one is the current one."""
+
+
+def weights(oracle: Oracle, step: int = 0) -> dict[str, bytes]:
+    """The weights after a step as objects of the store, by VNode."""
+    states = oracle.state(step)
+    return {vnode: State(vnode=vnode, weights=states[vnode], version=0).to_bytes() for vnode in oracle.kernels.stateful}
+
+
+def a_release(
+    name: str, network: Network, objects: Mapping[str, bytes], tokenizer: TokenizerRef | None = None
+) -> Release:
+    return Release(
+        name=name,
+        tokenizer=tokenizer,
+        network=network.id,
+        network_name=network.definition.name,
+        rewrites=rewritten(network, TRAINING).rewrites,
+        weights={
+            vnode: Weights(sha256=Sha256(hashlib.sha256(data).hexdigest()), size_bytes=len(data))  # type: ignore[misc]
+            for vnode, data in objects.items()
+        },
+    )
+
+
+def stored(
+    name: str, network: Network, oracle: Oracle, number: int, tokenizer: TokenizerRef | None
+) -> dict[str, bytes]:
+    """The objects of a release with the initial weights of a session, whose entry in the log has this number."""
+    return _added(a_release(name, network, objects := weights(oracle), tokenizer), network, objects, number)
+
+
+def answering(number: int) -> dict[str, bytes]:
+    """The objects of :data:`ANSWERING`, whose entries in the log begin with this number. Nobody reads their weights."""
+    network = analyse(gpt(layers=1, dim=4, heads=1, vocab=50, context=40).definition())
+    stored: dict[str, bytes] = {}
+    for name in reversed(ANSWERING):
+        objects: dict[str, bytes] = {
+            vnode: f"{name} {vnode}".encode()
+            for vnode, info in rewritten(network, TRAINING).vnodes.items()
+            if info.parameters
+        }
+        release = a_release(name, network, objects)
+        stored |= _added(release, network, objects, number)
+        number += 1
+    promoted = {"do": "promote", "release": release.id, "model": release.network_name}
+    return stored | {entry_key(number): json_bytes(promoted)}
+
+
+def _added(release: Release, network: Network, objects: Mapping[str, bytes], number: int) -> dict[str, bytes]:
+    return {
+        f"networks/{network.id}/definition.json": canonical_json(network.definition),
+        **{weights_key(one.sha256): objects[vnode] for vnode, one in release.weights.items()},
+        description_key(release.id): release.to_bytes(),
+        entry_key(number): json_bytes({"do": "add", "release": release.id, "unix_s": 0.0}),
+    }

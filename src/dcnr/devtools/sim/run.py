@@ -1,0 +1,461 @@
+"""Runs a seed: builds its world, lets faults happen and end, and checks that the session ends. Also runs many seeds."""
+
+from __future__ import annotations
+
+import gc
+import random
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, fields, replace
+from functools import lru_cache, partial
+from typing import Any
+
+from dcnr.devtools.sim import community, releases
+from dcnr.devtools.sim.client import Client
+from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.faults import Faults
+from dcnr.devtools.sim.patching import Machines, Patch, load
+from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.scenario import Only, Scenario, scenario
+from dcnr.devtools.sim.timeline import written
+from dcnr.devtools.sim.users import Users
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.world import World
+from dcnr.ids import PeerId, VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.network import Network
+from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
+from dcnr.pnode.audit.misbehaviors import NAN
+from dcnr.pnode.continuation import CONTINUATION
+from dcnr.protocol.messages import Capabilities
+from dcnr.session.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key
+from dcnr.session.recipe import FEATURES
+
+ROWS_TRAIN = 50
+WHOLE = Only()
+SETTLE_US = 25_000_000
+"""Time after the session's end in which everything must be released, and every decision must have its answers. A slow store gets
+more."""
+CALM_US = 6_000_000
+"""Time for which the world runs after the session's end even if nothing is left to wait for: longer than a lease."""
+
+SOLVED_MOST = 1000
+"""Number of placements that are remembered."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """The result of a seed. ``trace``: readable lines; if no trace was requested, the last 40 before a violation."""
+
+    seed: int
+    violation: str
+    trace_digest: str
+    trace: tuple[str, ...]
+    stats: dict[str, Any]
+    only: Only = WHOLE
+
+    @property
+    def ok(self) -> bool:
+        return not self.violation
+
+    @property
+    def summary(self) -> str:
+        """One line."""
+        s = self.stats
+        told = f"{s['ended'] or 'no end'} after {s['virtual_s']:.1f} virtual s, {s['entries']} entries, {s['rollbacks']} rollbacks"
+        faults = ", ".join(s["faults"]) or "no faults"
+        return f"{told} ({faults})" if self.ok else f"{self.violation} ({faults})"
+
+    @property
+    def replay(self) -> str:
+        """The command that repeats the run."""
+        part = f" --only {self.only}" if self.only != WHOLE else ""
+        return f"dcnr simulate --seeds {self.seed}..{self.seed}{part}"
+
+    @property
+    def invariant(self) -> str:
+        """The violated invariant, or ''."""
+        return self.violation.split(": ")[1] if self.violation else ""
+
+
+def dataset(context: int, rows: int = ROWS_TRAIN) -> Manifest:
+    """A dataset that fits the scenario's networks: text for a context, else the columns x, y and z."""
+
+    def shard(number: int, count: int) -> tuple[Shard, ...]:
+        return (Shard(sha256=f"{number:064x}", count=count),)  # type: ignore[arg-type]
+
+    if context:
+        column = Column(name="tokens", dtype="uint16", shape=())
+        count = rows * context + 1
+        split = Split(count=count, shards=(shard(1, count),))
+        return Manifest(
+            name="simulated",
+            kind="text",
+            stored=(column,),
+            train=split,
+            validation=split,
+            tokenizer=TokenizerRef(kind="file", sha256=f"{2:064x}", vocab=8),  # type: ignore[arg-type]
+            text_sha256=f"{3:064x}",
+            source_bytes=1000,
+        )
+    columns = tuple(Column(name=n, dtype="float32", shape=(4,)) for n in ("x", "y", "z"))
+    split = Split(count=rows, shards=tuple(shard(n, rows) for n in range(3)))
+    return Manifest(name="simulated", kind="columns", stored=columns, train=split, validation=split)
+
+
+def columns(context: int) -> dict[str, tuple[tuple[int, ...], str]]:
+    if context:
+        return {"tokens": ((context,), "int64"), "targets": ((context,), "int64")}
+    return dict.fromkeys(("x", "y", "z"), ((4,), "float32"))
+
+
+def memory_of_pnodes(plan: Scenario, network: Network, solve: Any) -> int:
+    """Memory of each PNode: plenty, or so little that only all of them together can hold the network for one session."""
+    if plan.memory_share == 0:
+        return 1 << 32
+    smallest = 1 << 10
+    while True:
+        candidates = [
+            Candidate(peer=_peer(n), numeric_class=_class(plan, n), gflops=1.0, memory_bytes=smallest)
+            for n in range(plan.pnodes)
+        ]
+        problems = [
+            training_problem(network, recipe, candidates, window_extra=plan.limits.window_extra)
+            for recipe in plan.recipes
+        ]
+        if not any(isinstance(solve(problem), str) for problem in problems):
+            return int(smallest * plan.memory_share)
+        smallest = smallest * 5 // 4
+
+
+@lru_cache(maxsize=4)
+def _solved_once(solve: Any) -> Any:
+    """``solve`` is a pure function, and owners ask again whenever something may have changed. A seed that runs again, with a bug or with
+    fewer faults, also has problems of before."""
+    known: dict[Any, Any] = {}
+
+    def value(name: str, found: Any) -> Any:
+        if name == "network":
+            return found.id
+        return tuple(sorted(found.items())) if isinstance(found, Mapping) else found
+
+    def solved(problem: Problem) -> Any:
+        key = tuple(value(f.name, getattr(problem, f.name)) for f in fields(problem))
+        if key not in known:
+            if len(known) == SOLVED_MOST:
+                known.clear()
+            known[key] = solve(problem)
+        return known[key]
+
+    return solved
+
+
+def _scattered(solve: Any, draw: random.Random, problem: Problem) -> Any:
+    """A random valid placement, if there is a solution."""
+    answer = solve(problem)
+    if isinstance(answer, str) or answer.contributed:
+        return answer
+    network = problem.network
+    classes = {c.numeric_class for c in problem.candidates if c.peer in set(answer.spots.values())}
+    peers = [c.peer for c in problem.candidates if c.numeric_class in classes]
+    if len(classes) > 1 or problem.only is not None:
+        return answer
+    spots = {}
+    for unit in network.placement_units():
+        peer = draw.choice(peers)
+        spots.update({v: peer for group in unit for v in network.groups[group].vnodes})
+    spots = {v: spots[v] for v in network.vnodes}
+    segments = network.segments({v: str(p) for v, p in spots.items()})
+    return replace(answer, spots=spots, window=draw.randint(1, len(segments) + 2), why=dict.fromkeys(spots, "drawn"))
+
+
+def _class(plan: Scenario, number: int) -> str:
+    return f"{number % plan.classes + 1:064x}"
+
+
+def run_seed(
+    seed: int,
+    patches: Sequence[Patch] = (),
+    trace: bool = False,
+    only: Only = WHOLE,
+    change: Callable[[Scenario], Scenario] = lambda plan: plan,
+) -> Outcome:
+    """Run a seed, or a part of it, until its end or the first violation. ``change``: run another scenario than the seed's."""
+    with _garbage_at_the_end():
+        return replace(_run(change(only.of(scenario(seed))), seed, load(tuple(patches)), trace), only=only)
+
+
+@contextmanager
+def _garbage_at_the_end() -> Iterator[None]:
+    """A world is one large cycle that lives until its end, so looking for garbage before then costs time in vain."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.collect(1)  # Everything that was created meanwhile is still young.
+        if was_enabled:
+            gc.enable()
+
+
+def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
+    network = analyse(plan.definition)
+    recipe = plan.recipe
+    manifest = dataset(plan.context)
+    rows = Rows(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
+    oracles = [Oracle(network, each, rows) for each in plan.recipes]
+    solve = _solved_once(machines.solve)
+    not_finite = None
+    if plan.not_finite and (updated := oracles[0].kernels.updated):
+        not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % recipe.steps)
+    world = World(
+        seed=seed,
+        oracles=oracles,
+        limits=plan.limits,
+        planner=partial(_scattered, solve, random.Random(f"placements {seed}")) if plan.scatter else solve,
+        columns=columns(plan.context),
+        latency_us=plan.latency_us,
+        store_delay_us=plan.store_delay_us,
+        store_habits=plan.store_habits,
+        compute_us=plan.compute_us,
+        keep_us=plan.keep_us,
+        not_finite=not_finite,
+        patience_us=2 * slowest_us(plan, network) + 8_000_000,
+        move_us=2_000_000 + 4 * plan.keep_us[1] + 40 * plan.store_delay_us[1] + 20 * plan.latency_us[1],
+        community=plan.community,
+        trace=trace,
+    )
+    world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
+    memory_bytes = memory_of_pnodes(plan, network, solve)
+    orchestrators = [add_orchestrator(world, machines, plan, number) for number in range(plan.orchestrators)]
+    pnodes = [add_pnode(world, machines, plan, number, memory_bytes) for number in range(plan.pnodes)]
+    if plan.community:
+        world.store.objects.update(community.members(pnode.peer for pnode in pnodes))
+    if plan.trusted:
+        world.store.objects.update(community.certificates(pnode.peer for pnode in pnodes[-plan.trusted :]))
+    for number, kind in plan.liars:
+        pnodes[number].misbehave = kind
+    for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
+        process.clock_ppm = clock_ppm
+    definition = canonical_json(network.definition)
+    clients = [
+        Client(
+            world,
+            orchestrators,
+            definition,
+            manifest.id,
+            checkers,
+            nonce,
+            asked,
+            init_from=f"release {number}" if plan.released else "",
+        )
+        for number, (checkers, nonce, asked) in enumerate(
+            zip(world.watch.sessions, ("the-only-session", "the-other-session"), (0, int(plan.apart)), strict=False), 1
+        )
+    ]
+    for number, each in enumerate(oracles if plan.released else (), 1):
+        world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
+    # Whoever has changed the plan may have left no PNode that can answer.
+    questions = 0 if plan.community or plan.memory_share else plan.questions
+    if questions:
+        world.store.objects.update(releases.answering(1 + len(oracles) * plan.released))
+    # In a community, the session then continues once without the PNode that has failed twice.
+    world.watch.causes = 0 if not_finite is None else 1 + plan.community
+    faults = Faults(world, clients, orchestrators, pnodes, plan)
+    users = Users(world, machines.client, orchestrators, questions, faults.token)
+    ended_us = [0]
+    look_us = 0
+
+    def done() -> bool:
+        nonlocal look_us
+        if not all(client.ended for client in clients) or faults.resume_due or users.open:
+            ended_us[0] = 0
+            return False
+        if ended_us[0] == 0:
+            ended_us[0] = world.now_us
+        calm_us = max(ended_us[0], faults.last_us)
+        world.watch.calm(calm_us)
+        settled_us = world.now_us - calm_us
+        if settled_us < CALM_US or world.now_us < look_us:
+            return False
+        look_us = world.now_us + 1_000_000
+        if settled_us >= SETTLE_US + world.store.answer_us_max:
+            return True
+        return not world.watch.unanswered() and not any(p.table.live() for p in world.live_processes())
+
+    allowance_us = _allowance_us(plan, network)
+    violation = ""
+    try:
+        for process in (*orchestrators, *(pnode for pnode in pnodes if pnode not in faults.late)):
+            world.at_us(world.random.randint(0, 500_000), partial(world.start, process))
+        for number, client in enumerate(clients):
+            world.at_us(world.random.randint(0, 1_000_000 * (1 + number)), client.start)
+        if not world.run(lambda: max(faults.last_us, ended_us[0]) + allowance_us, done):
+            if all(client.ended for client in clients) and users.open:
+                raise Violation("Answers", f"questions {list(users.open)} wait for ever")
+            state = "; ".join(f"step {c.seen} of {c.steps}, log of {len(c.checkers.log)} entries" for c in clients)
+            raise Violation("LiveAndCalm", f"no end {allowance_us / 1e6:.0f} s after the last fault: {state}")
+        for client in clients:
+            _judge(client, faults, not_finite is not None or any(kind == NAN for _, kind in plan.liars))
+        world.watch.at_end()
+    except Violation as found:
+        violation = str(found) if str(found).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {found}"
+    users.end()
+    return Outcome(
+        seed=seed,
+        violation=violation,
+        trace_digest=world.trace_digest(),
+        trace=tuple(written(entry) for entry in world.lines) if violation or trace else (),
+        stats={
+            "virtual_s": world.now_us / 1e6,
+            "events": world.handled,
+            "sessions": len(clients),
+            "questions": questions,
+            "ended": " and ".join(dict.fromkeys(client.ended for client in clients)),
+            "reason": "; ".join(filter(None, (client.reason for client in clients))),
+            "waited": sum("waiting" in client.events for client in clients),
+            "faults": tuple(faults.struck),
+            "rollbacks": sum(each.rollbacks for each in world.watch.sessions),
+            "entries": sum(len(each.log) for each in world.watch.sessions),
+            "acquires": max(each.acquires for each in world.watch.sessions),
+            "marks": world.calm.whole,
+            "ghosts": world.store.ghosts,
+            "list_lags": world.store.list_lags,
+            "wrong": world.watch.wrong,
+            "wrong_at_end": world.watch.wrong_at_end,
+            "quarantined": world.watch.quarantined,
+            "corrections": world.watch.corrections,
+            "recomputed": world.watch.recomputed,
+        },
+    )
+
+
+def _allowance_us(plan: Scenario, network: Network) -> int:
+    """3 x (timeout + lease + slowest step), and the steps themselves; of two sessions at once, or one after the other."""
+    slowest = slowest_us(plan, network)
+    limits = plan.limits
+    timeouts_s = limits.red_after_s + limits.recover_wait_s + limits.link_grace_s + limits.transfer_timeout_s
+    return int(3 * (timeouts_s * 1e6 + slowest)) + sum(recipe.steps for recipe in plan.recipes) * slowest
+
+
+def slowest_us(plan: Scenario, network: Network) -> int:
+    """Longer than a step with its checkpoint can take."""
+    tasks = 3 * len(network.vnodes) + 3
+    return (
+        sum(recipe.microbatches for recipe in plan.recipes) * tasks * (plan.compute_us[1] * 4 + 2 * plan.latency_us[1])
+        + 40 * plan.store_delay_us[1]
+        + 4 * plan.keep_us[1]
+    )
+
+
+def _judge(client: Client, faults: Faults, not_finite: bool) -> None:
+    """Check that the session ended in a way that its faults allow. ``not_finite``: it may have numbers that are not."""
+    kinds = set(faults.struck)
+    allowed = {"finished"}
+    if "compute" in kinds or not_finite:
+        allowed.add("failed")
+    if kinds & {"stop", "stop_resume"}:
+        allowed |= {"stopped", "suspended"}
+    if kinds & {"store", "cut_orchestrator", "cut_store"}:
+        allowed.add("suspended")
+    if client.ended not in allowed:
+        raise Violation("LiveAndCalm", f"the session is {client.ended} ({client.reason}) after {sorted(kinds)}")
+    if client.ended in ("failed", "suspended") and not client.reason:
+        raise Violation("LiveAndCalm", f"the session is {client.ended} without a reason")
+
+
+def _peer(seed: int) -> PeerId:
+    return PeerId(f"{seed:032x}")
+
+
+def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: int, name: str = "") -> Process:
+    name = name or (f"orchestrator-{number + 1}" if plan.orchestrators > 1 else "orchestrator")
+
+    def build(start: Start) -> Any:
+        return machines.orchestrator(
+            peer=start.peer,
+            incarnation=start.incarnation,
+            addresses=(start.address,),
+            secret=start.secret,
+            limits=plan.limits,
+            seed=start.seed,
+            wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
+            on_phase=world.watch.phase,
+            lineage=process.lineage,
+            **(community.orchestrator(start) if plan.community else {}),
+        )
+
+    process = Process(
+        name=name,
+        role="orchestrator",
+        peer=_peer(world.random.getrandbits(128)),
+        address=f"{name}:50050",
+        capabilities=_capabilities(name, "", 0, 1.0),
+        build=build,
+        speed=1.0,
+    )
+    world.add(process)
+    return process
+
+
+def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, memory_bytes: int) -> Process:
+    name = f"pnode-{number + 1}"
+    capabilities = _capabilities(name, _class(plan, number), memory_bytes, plan.speeds[number])
+    if plan.recipe.gradient_bits:
+        capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
+
+    def build(start: Start) -> Any:
+        return machines.pnode(
+            peer=start.peer,
+            incarnation=start.incarnation,
+            capabilities=start.capabilities,
+            bootstrap=tuple(p.address for p in world.processes if p.role == "orchestrator"),
+            fence=start.fence,
+            continuation=process.home.get(CONTINUATION),
+            limits=plan.limits,
+            seed=start.seed,
+            **(community.member(start) if plan.community else {}),
+        )
+
+    process = Process(
+        name=name,
+        role="pnode",
+        peer=_peer(world.random.getrandbits(128)),
+        address=f"127.0.0.{number + 1}:50051",
+        capabilities=capabilities,
+        build=build,
+        speed=plan.speeds[number],
+    )
+    world.add(process)
+    return process
+
+
+def _capabilities(name: str, numeric_class: str, memory_bytes: int, speed: float) -> Capabilities:
+    return Capabilities(
+        cores=1,
+        memory_bytes=memory_bytes,
+        architecture="simulated",
+        numeric_class=numeric_class,
+        class_facts=("simulated",),
+        gflops=10.0 / speed,
+        threads=1,
+        hostname=name,
+        features=tuple(FEATURES),
+    )
+
+
+def _one(seed: int, trace: bool = False, only: Only = WHOLE) -> Outcome:
+    return run_seed(seed, trace=trace, only=only)
+
+
+def run(
+    seeds: Sequence[int], jobs: int = 1, trace: bool = False, only: Only = WHOLE, one: Callable[..., Outcome] = _one
+) -> Iterator[Outcome]:
+    """Outcomes in the order of the seeds. ``one``: another kind of run than :func:`run_seed`."""
+    if jobs <= 1:
+        yield from map(partial(one, trace=trace, only=only), seeds)
+        return
+    with ProcessPoolExecutor(jobs) as pool:
+        yield from pool.map(partial(one, trace=trace, only=only), seeds, chunksize=4)

@@ -1,0 +1,411 @@
+"""How fast many PNodes train one model: the real state machines in virtual time, with lines (:mod:`dcnr.devtools.sim.lines`) and with the times and sizes of
+a real model (:mod:`dcnr.devtools.sim.sizes`). Nothing is computed or checked, so that a thousand PNodes take minutes."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import pairwise
+from statistics import median
+from typing import Any
+
+from dcnr import machine as e
+from dcnr.config import LIMITS, Limits
+from dcnr.devtools.sim.driver import Driver
+from dcnr.devtools.sim.lines import Line, LinedDataService, Lines
+from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.sizes import SizeExecutor, Sizes, kind_of
+from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.worker import ComputeError
+from dcnr.ids import PeerId
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition, canonical_json, json_bytes
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.orchestrator.placement.data_parallel import costs_of
+from dcnr.orchestrator.placement.problem import Problem, candidate, training_problem
+from dcnr.orchestrator.placement.search import solve
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.pnode.pnode import PNodeMachine
+from dcnr.protocol import messages as m
+from dcnr.session.dataset import manifest_key
+from dcnr.session.events import LAST_KINDS, Placed, StepDone, parse
+from dcnr.session.recipe import FEATURES, Recipe
+
+SERVER = Line(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
+"""The line of the orchestrator, which has the store."""
+MEMORY_BYTES = 16 << 30
+_STORE_DELAY_US = (1_000, 5_000)
+_DISK_US = 5_000
+_JOINING_US = 5_000_000
+"""All PNodes start within this time, and the session after twice as long."""
+_PAUSE_BYTES = 64 << 10
+"""Lines are shared anew at most once in the time of so many bytes."""
+_CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
+_RARER = ("heartbeat_interval_s", "yellow_after_s", "red_after_s", "red_most_s", "stored_repeat_s", "lease_s")
+_BATCH_US = 10_000
+"""The driver of a busy orchestrator asks for the deadline after a batch of events, here those of this time."""
+_CLASS = "1" * 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setting:
+    """A session on text, and its machines."""
+
+    definition: Definition
+    context: int
+    recipe: Recipe
+    gflops: tuple[float, ...]
+    """Of each PNode."""
+    line: Line
+    """Of each PNode."""
+    latency_us: tuple[int, int]
+    """In one direction, the least and the most of a pair."""
+    stay_s: float = 0.0
+    """Mean time after which a PNode is killed, and a new one of the same speed starts; 0 = never."""
+    rarer: int = 1
+    """Heartbeats are so many times rarer than real ones, because they would be most of the events. That changes no step as long as PNodes
+    close their links when they leave. The orchestrator's time for them counts so many times."""
+
+    @property
+    def limits(self) -> Limits:
+        return replace(LIMITS, **{name: getattr(LIMITS, name) * self.rarer for name in _RARER})
+
+    def problem(self) -> Problem:
+        """What ``dcnr plan`` would be asked."""
+        candidates = (
+            candidate(
+                _peer(number),
+                _capabilities(f"pnode-{number}", gflops, self.line),
+                MEMORY_BYTES,
+                upload_bytes_per_s=self.line.up_bytes_per_s,
+            )
+            for number, gflops in enumerate(self.gflops, 1)
+        )
+        network = rewritten(analyse(self.definition), TRAINING)
+        return training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Measured:
+    """Of the steps after the start, in which everybody gets the complete weights."""
+
+    start_s: float
+    """Its length: up to the end of the step in which the last PNode has got them."""
+    step_s: tuple[float, ...]
+    tokens_per_s: float
+    phases_s: dict[str, float]
+    """Mean times from one update to the next: until half of the PNodes have the ``weights``, until the last of the ``microbatches`` is in a
+    sum, until the ``sums`` are added, and the ``update``."""
+    sent_bytes: dict[str, float]
+    """By kind of object, per PNode and step. Transfers that were broken off are not counted."""
+    orchestrator_cores: float
+    """Seconds on the clock that its state machine and its placements take in a virtual second."""
+    lost: int
+    """Number of PNodes that were replaced."""
+    placements: int
+    """Number of times that updaters were placed again."""
+
+
+@dataclass(slots=True)
+class _Worker:
+    """Microbatches one at a time, and everything else beside them, in order."""
+
+    executor: SizeExecutor
+    microbatches: deque[e.Compute] = field(default_factory=deque)
+    others: deque[e.Compute] = field(default_factory=deque)
+
+
+@dataclass(slots=True)
+class _Times:
+    """When something has happened in a step."""
+
+    applied_us: list[int] = field(default_factory=list)
+    """Its update, at each contributor."""
+    credited_us: int = 0
+    gathered_us: int = 0
+    updated_us: int = 0
+    """At the updater that has finished last."""
+
+
+class Crowd(Driver):
+    """See the module's docstring."""
+
+    data: LinedDataService
+
+    def __init__(self, setting: Setting, seed: int, clock: Callable[[], float] = lambda: 0.0) -> None:
+        """``clock``: the computing time of this process, in seconds. It influences nothing."""
+        super().__init__(
+            seed=seed,
+            limits=setting.limits,
+            planner=partial(self._timed, 1, solve),
+            latency_us=setting.latency_us,
+            store_delay_us=_STORE_DELAY_US,
+            store_habits=Habits(),
+            trace=False,
+        )
+        self._setting = setting
+        self._clock = clock
+        problem = setting.problem()
+        self._sizes = Sizes(problem.network, setting.recipe, costs_of(problem))
+        self._lines = Lines(self, round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s))
+        columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))
+        self.data = LinedDataService(self, self.store, self.network, columns, self._lines)
+        self.data.on_carried = self._carried
+        self._workers: dict[str, _Worker] = {}
+        self._times: dict[int, _Times] = {}
+        self._done_us: list[int] = []
+        """When the client has heard of each step."""
+        self._counts: Counter[str] = Counter()
+        self._sent: Counter[str] = Counter()
+        self._orchestrator_s = 0.0
+        self._arming = False
+        self._orchestrator = self._add("orchestrator", 0.0, SERVER, self._build_orchestrator)
+
+    def measure(self, steps: int, patience_s: float) -> Measured:
+        """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
+        self.start(self._orchestrator)
+        for gflops in self._setting.gflops:
+            self.after(self.random.randrange(_JOINING_US), partial(self._join, gflops))
+        self.after(2 * _JOINING_US, self._train)
+        while not self._done_us or self._counts["opened"] < len(self._setting.gflops):
+            self._run_to(len(self._done_us) + 1, patience_s)
+        first = len(self._done_us)
+        self._orchestrator_s, self._sent, self._counts = 0.0, Counter(), Counter()
+        self._run_to(first + steps, patience_s)
+        done_us, setting = self._done_us[first - 1 : first + steps], self._setting
+        seconds = (done_us[-1] - done_us[0]) / 1e6
+        return Measured(
+            start_s=(done_us[0] - 2 * _JOINING_US) / 1e6,
+            step_s=tuple((end - begin) / 1e6 for begin, end in pairwise(done_us)),
+            tokens_per_s=steps * setting.recipe.batch_size * setting.context / seconds,
+            phases_s=self._phases_s(range(first + 1, first + 1 + steps)),
+            sent_bytes={kind: size / steps / len(setting.gflops) for kind, size in sorted(self._sent.items())},
+            orchestrator_cores=self._orchestrator_s / seconds,
+            lost=self._counts["lost"],
+            placements=self._counts["placements"],
+        )
+
+    def _run_to(self, step: int, patience_s: float) -> None:
+        done_us, patience_us = self._done_us, round(1e6 * patience_s)
+        if not self.run(lambda: (done_us[-1] if done_us else 0) + patience_us, lambda: len(done_us) >= step):
+            raise Violation(
+                "LiveAndCalm", f"step {len(done_us) + 1} is not done after {patience_s:.0f} virtual seconds"
+            )
+
+    def _phases_s(self, steps: range) -> dict[str, float]:
+        found = dict.fromkeys(("weights", "microbatches", "sums", "update"), 0.0)
+        for step in steps:
+            before, times = self._times[step - 1], self._times[step]
+            applied_us = min(median(before.applied_us or [before.updated_us]), times.credited_us)
+            ends = before.updated_us, applied_us, times.credited_us, times.gathered_us, times.updated_us
+            for name, begin, end in zip(tuple(found), ends, ends[1:], strict=False):
+                found[name] += (end - begin) / 1e6 / len(steps)
+        return found
+
+    def _carried(self, source: Process, sink: Process, data: bytes, size_bytes: int) -> None:
+        if source is not self._orchestrator:
+            self._sent[kind_of(data)] += size_bytes
+
+    # --- processes -----------------------------------------------------------------------------------------
+
+    def _add(self, role: str, gflops: float, line: Line, build: Callable[[Start], Any]) -> Process:
+        name = f"{role}-{len(self.processes)}"
+        process = Process(
+            name=name,
+            role=role,
+            peer=_peer(self.random.getrandbits(128)),
+            address=f"{name}:50051",
+            capabilities=_capabilities(name, gflops, line),
+            build=build,
+            speed=1.0,
+        )
+        self.add(process)
+        self._lines.connect(name, line)
+        return process
+
+    def _build_orchestrator(self, start: Start) -> OrchestratorMachine:
+        return OrchestratorMachine(
+            peer=start.peer,
+            incarnation=start.incarnation,
+            addresses=(start.address,),
+            secret=start.secret,
+            limits=self.limits,
+            seed=start.seed,
+        )
+
+    def _build_pnode(self, start: Start) -> PNodeMachine:
+        return PNodeMachine(
+            peer=start.peer,
+            incarnation=start.incarnation,
+            capabilities=start.capabilities,
+            bootstrap=(self._orchestrator.address,),
+            fence=start.fence,
+            limits=self.limits,
+            seed=start.seed,
+        )
+
+    def _join(self, gflops: float) -> None:
+        process = self._add("pnode", gflops, self._setting.line, self._build_pnode)
+        self.start(process)
+
+        def leave() -> None:
+            self._counts["lost"] += 1
+            self.stop(process, "it leaves")
+            self._join(gflops)
+
+        if self._setting.stay_s:
+            self.after(round(1e6 * self.random.expovariate(1 / self._setting.stay_s)), leave)
+
+    def _equip(self, process: Process) -> None:
+        self._workers[process.name] = _Worker(SizeExecutor(process, self._sizes))
+
+    def _died(self, process: Process, slow: bool) -> None:
+        self.data.died(process)
+
+    # --- the client ----------------------------------------------------------------------------------------
+
+    def _train(self) -> None:
+        setting, manifest = self._setting, dataset(self._setting.context, self._setting.recipe.batch_size)
+        self.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
+
+        def call(message: Any, then: Callable[[Any], None]) -> None:
+            def reply(answer: Any, last: bool) -> None:
+                if isinstance(answer, m.Refusal):
+                    raise Violation("ClientView", f"{type(message).__name__} is refused: {answer.reason}")
+                self.after(0, partial(then, answer))
+
+            self.request(self._orchestrator, message, reply)
+
+        def create(created: m.NetworkCreated) -> None:
+            recipe = json_bytes(setting.recipe.to_json())
+            call(m.CreateSession(network=created.network, dataset=manifest.id, recipe=recipe, nonce="scale"), follow)
+
+        def follow(created: m.SessionCreated) -> None:
+            call(m.FollowSession(session=created.session, after_step=0), self._heard)
+
+        call(m.CreateNetwork(definition=canonical_json(setting.definition)), create)
+
+    def _heard(self, record: Any) -> None:
+        if not isinstance(record, m.EventRecord):
+            return
+        if record.kind in LAST_KINDS:
+            raise Violation("LiveAndCalm", f"the session is {record.kind}: {json.loads(record.data)}")
+        event = parse(record.kind, record.data)
+        self._counts["placements"] += isinstance(event, Placed)
+        if isinstance(event, StepDone) and event.step > len(self._done_us):
+            self._done_us.append(self.now_us)
+
+    # --- events and effects --------------------------------------------------------------------------------
+
+    def line(self, process: Process | None, text: str, thing: Any = None) -> None:
+        """There is no trace."""
+
+    def deliver(self, process: Process, event: e.Event) -> None:
+        if process.machine is None:
+            return
+        now = e.Instant(self.local_s(process))
+        if process is self._orchestrator:
+            rare = isinstance(event, e.Received) and isinstance(event.message, m.Heartbeat)
+            effects = self._timed(self._setting.rarer if rare else 1, process.machine.handle, now, event)
+            if not self._arming:
+                self._arming = True
+                self.after(_BATCH_US * self._setting.rarer, self._arm_orchestrator)
+        else:
+            effects = process.machine.handle(now, event)
+            self._arm(process)
+        for effect in effects:
+            if process.machine is not None:
+                self._perform(process, effect)
+
+    def _arm_orchestrator(self) -> None:
+        self._arming = False
+        self._timed(self._setting.rarer, self._arm, self._orchestrator)
+
+    def _timed(self, times: int, work: Callable[..., Any], *arguments: Any) -> Any:
+        """Count it so many times as work of the orchestrator."""
+        begun = self._clock()
+        result = work(*arguments)
+        self._orchestrator_s += times * (self._clock() - begun)
+        return result
+
+    def _perform(self, process: Process, effect: e.Effect) -> None:
+        match effect:
+            case e.Compute(worker=1, what=what):
+                worker = self._workers[process.name]
+                queue = worker.microbatches if isinstance(what, t.Microbatch) else worker.others
+                queue.append(effect)
+                if len(queue) == 1:
+                    self._begin(process, worker, queue)
+            case e.Persist(key=key):
+                self.after(_DISK_US, partial(self.deliver, process, e.Persisted(key=key)), process)
+            case e.Settle():
+                pass
+            case _:
+                super()._perform(process, effect)
+
+    def _begin(self, process: Process, worker: _Worker, queue: deque[e.Compute]) -> None:
+        first = queue[0]
+        if isinstance(first.what, _CHANGES):
+            last = first.what.step if isinstance(first.what, t.UpdateModel | t.ApplyUpdate) else math.inf
+            running = next(iter(worker.microbatches), None)
+            while worker.microbatches and worker.microbatches[0].what.step <= last:
+                failed = e.ComputeFailed(task=worker.microbatches.popleft().task, reason="the step is over")
+                self.after(1, partial(self.deliver, process, failed), process)
+            if worker.microbatches and worker.microbatches[0] is not running:
+                self._begin(process, worker, worker.microbatches)
+        if isinstance(first.what, t.UpdateModel):
+            self._times.setdefault(first.what.step, _Times()).gathered_us = self.now_us
+
+        def finish() -> None:
+            if not queue or queue[0] is not first:
+                return
+            queue.popleft()
+            event = self._execute(worker, first)
+            if queue:
+                self._begin(process, worker, queue)
+            self.deliver(process, event)
+
+        self.after(1 + round(1e6 * worker.executor.seconds(first.what)), finish, process)
+
+    def _execute(self, worker: _Worker, compute: e.Compute) -> e.Event:
+        try:
+            result = worker.executor.execute(compute.what)
+        except ComputeError as error:
+            return e.ComputeFailed(task=compute.task, reason=str(error))
+        match compute.what:
+            case t.Open():
+                self._counts["opened"] += 1
+            case t.Credit(step=step):
+                self._times.setdefault(step, _Times()).credited_us = self.now_us
+            case t.UpdateModel(step=step):
+                self._times[step].updated_us = self.now_us
+            case t.ApplyUpdate(step=step):
+                self._times[step].applied_us.append(self.now_us)
+        return e.Computed(task=compute.task, result=result)
+
+
+def _peer(number: int) -> PeerId:
+    return PeerId(f"{number:032x}")
+
+
+def _capabilities(name: str, gflops: float, line: Line) -> m.Capabilities:
+    return m.Capabilities(
+        cores=1,
+        memory_bytes=MEMORY_BYTES,
+        architecture="simulated",
+        numeric_class=_CLASS,
+        class_facts=("simulated",),
+        gflops=gflops,
+        threads=1,
+        hostname=name,
+        features=tuple(FEATURES),
+        contributing_class=_CLASS,
+        upload_limit_bytes_per_s=line.up_bytes_per_s,  # In place of a measurement, which adapters make.
+    )

@@ -1,0 +1,177 @@
+"""A simulated process for complete models that computes nothing: it knows how long each of ``dcnr.pnode.data_parallel.tasks`` takes, and how large its
+objects are. An object is a line of text that says what it stands for, and begins with its kind."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.worker import ComputeError
+from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.model.memory import memory
+from dcnr.model.network import Network
+from dcnr.orchestrator.placement.data_parallel import Costs
+from dcnr.pnode.data_parallel import tasks as t
+from dcnr.session.recipe import Recipe
+
+SUM, UPDATE, WEIGHTS, STATE = "sum", "update", "weights", "state"
+"""The kinds of objects."""
+
+
+def kind_of(data: bytes) -> str:
+    return data.partition(b" ")[0].decode()
+
+
+def _version(step: int) -> str:
+    return f"{step:064x}"
+
+
+class Sizes:
+    """What all processes of a session have in common."""
+
+    def __init__(self, network: Network, recipe: Recipe, costs: Costs) -> None:
+        self.costs = costs
+        self.microbatches, self.delay = recipe.microbatches, recipe.delay
+        definition = network.definition
+        named = (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
+        self.columns = tuple(dict.fromkeys(named))
+        self.losses = (1.0,) * len(definition.costs)
+        self.weights_bytes = (1 + recipe.delay) * sum(info.parameter_bytes for info in network.vnodes.values())
+        self.state_bytes: dict[VNodeId, int] = {}
+        """Weights and optimizer, and with a delay the weights before the newest update."""
+        for vnode, info in network.vnodes.items():
+            need = memory(network, [vnode], rows=recipe.rows, window=1, training=True, optimizer=recipe.optimizer.kind)
+            self.state_bytes[vnode] = need.snapshot + recipe.delay * info.parameter_bytes
+
+
+class SizeExecutor:
+    """One per process life."""
+
+    def __init__(self, process: Process, sizes: Sizes) -> None:
+        self._process = process
+        self._sizes = sizes
+        self._session = SessionId("")
+        self._open(-1)
+
+    def _open(self, step: int) -> None:
+        self._waiting: defaultdict[int, set[int]] = defaultdict(set)
+        self._sums: defaultdict[int, set[int]] = defaultdict(set)
+        self._now_after(step)
+
+    def _now_after(self, step: int) -> None:
+        self.step = step
+        self._gathered: dict[int, set[int]] = {}
+
+    def seconds(self, task: Any) -> float:
+        costs = self._sizes.costs
+        match task:
+            case t.Microbatch():
+                gflop = costs.microbatch_gflop
+            case t.WriteSum() | t.ApplyUpdate():
+                gflop = costs.coding_gflop
+            case t.AddSum(slices=slices):
+                gflop = costs.coding_gflop / slices
+            case t.AddSlices(slices=slices, parts=parts):
+                gflop = costs.coding_gflop * (len(parts) + 1) / slices
+            case t.UpdateModel():
+                gflop = costs.update_gflop + costs.coding_gflop
+            case _:
+                gflop = 0.0
+        return gflop / self._process.capabilities.gflops
+
+    def execute(self, task: Any) -> Any:
+        """Raises :class:`ComputeError` if the real process would fail."""
+        costs = self._sizes.costs
+        match task:
+            case t.Open(session=session, step=step, weights=weights):
+                self._session = session
+                self._read(weights)
+                self._open(step)
+                earlier = _version(max(step - self._sizes.delay, 0))
+                return t.Opened(columns=self._sizes.columns, version=_version(step), earlier=earlier, seconds=0.0)
+            case t.Close():
+                self._open(-1)
+                return t.Closed()
+            case t.Microbatch(step=step, microbatch=microbatch):
+                self._expect(step, self._sizes.delay)
+                self._waiting[step].add(microbatch)
+                return t.MicrobatchDone(losses=self._sizes.losses, squares=(), finite=True, seconds=self.seconds(task))
+            case t.Credit(step=step, microbatches=microbatches, dropped=dropped):
+                self._sums[step] |= self._waiting[step].intersection(microbatches)
+                self._waiting[step].difference_update(microbatches, dropped)
+                return t.Credited(missing=())
+            case t.Forget(step=step, microbatches=microbatches):
+                self._waiting[step].difference_update(microbatches)
+                if not self._sums[step].isdisjoint(microbatches):
+                    del self._sums[step]
+                return t.Credited(missing=())
+            case t.WriteSum(step=step, slices=slices):
+                added = tuple(sorted(self._sums.pop(step, ())))
+                written = (self._write_sum(step, index, slices, added) for index in range(slices if added else 0))
+                return t.Sliced(slices=tuple(written), microbatches=added)
+            case t.AddSlices(parts=parts):
+                self._read(sha256 for sha256, _ in parts)
+                added = tuple(sorted(number for _, numbers in parts for number in numbers))
+                return self._write_sum(task.step, task.slice, task.slices, added)
+            case t.AddSum():
+                self._expect(task.step)
+                self._read([task.sha256])
+                gathered = self._gathered.setdefault(task.slice, set())
+                gathered.update(task.microbatches)
+                return t.Gathered(microbatches=len(gathered))
+            case t.UpdateModel(step=step, slices=slices):
+                self._expect(step)
+                if {len(each) for each in self._gathered.values()} != {self._sizes.microbatches}:
+                    raise ComputeError(f"microbatches of step {step} are missing")
+                self._now_after(step)
+                return t.ModelUpdated(
+                    update=self._write_slices(UPDATE, slices, costs.update_bytes),
+                    version=_version(step),
+                    grad_scale=1.0,
+                    metrics=(),
+                    not_finite=(),
+                    seconds=self.seconds(task),
+                )
+            case t.ApplyUpdate(step=step, slices=slices):
+                self._expect(step)
+                self._read(slices)
+                self._now_after(step)
+                return t.Applied(seconds=self.seconds(task))
+            case t.WriteWeights(slices=slices):
+                return self._write_slices(WEIGHTS, slices, self._sizes.weights_bytes)
+            case t.WriteStates(vnodes=vnodes):
+                sizes = self._sizes.state_bytes
+                states = ((v, self._write(self._session, f"{STATE} {self.step} {v}"), sizes[v]) for v in vnodes)
+                return t.StatesWritten(states=tuple(states))
+            case _:
+                raise AssertionError(f"not a task for a model: {task!r}")
+
+    def _expect(self, step: int, ahead: int = 0) -> None:
+        if not self.step < step <= self.step + 1 + ahead:
+            raise ComputeError(f"the weights are those after step {self.step}, not for step {step}")
+
+    def _read(self, objects: Iterable[Sha256]) -> None:
+        for sha256 in objects:
+            key = t.shared(self._session), sha256
+            if key not in self._process.snapshots and key not in self._process.guarded:
+                raise ComputeError(f"{sha256[:12]} is not in the home")
+
+    def _write(self, session: SessionId, text: str) -> Sha256:
+        data = text.encode()
+        sha256 = Sha256(hashlib.sha256(data).hexdigest())
+        self._process.snapshots[session, sha256] = data
+        return sha256
+
+    def _write_slice(self, text: str, slices: int, whole_bytes: int) -> t.Written:
+        return t.Written(sha256=self._write(t.shared(self._session), text), size_bytes=-(-whole_bytes // slices))
+
+    def _write_sum(self, step: int, index: int, slices: int, added: t.Microbatches) -> t.Written:
+        size_bytes = self._sizes.costs.sum_bytes(len(added))
+        return self._write_slice(f"{SUM} {step} {index}/{slices} {added}", slices, size_bytes)
+
+    def _write_slices(self, kind: str, slices: int, whole_bytes: int) -> t.Sliced:
+        names = (f"{kind} {self.step} {index}/{slices}" for index in range(slices))
+        return t.Sliced(slices=tuple(self._write_slice(name, slices, whole_bytes) for name in names))

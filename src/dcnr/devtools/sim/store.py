@@ -1,0 +1,587 @@
+"""The simulated object store and data service.
+
+Creates become durable at a random time. A failed call may have been carried out or not, or may be carried out seconds later,
+even if its caller has ended. Reads see everything durable; lists may be older.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import random
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.devtools.sim.compute import rows_digest
+from dcnr.devtools.sim.network import Network
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.timeline import Timeline
+from dcnr.errors import Refused, StoreUnavailable
+from dcnr.flow import Asked, Flow, Flows
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import (
+    Download,
+    Downloaded,
+    Event,
+    Fetched,
+    FetchRetained,
+    Kept,
+    ObjectRefused,
+    Obtain,
+    StoreCheck,
+    StoreChecked,
+    StoreCopy,
+    StoreCreate,
+    StoreCreated,
+    StoredWeights,
+    StoreFailed,
+    StoreGet,
+    StoreGot,
+    StoreList,
+    StoreListed,
+    StoreTaken,
+    StoreWeights,
+    TransferFailed,
+    Upload,
+    Uploaded,
+)
+from dcnr.model.graph import json_bytes
+from dcnr.pnode.audit.misbehaviors import MISLABELLED, WITHHELD
+from dcnr.protocol.messages import RowsRef
+from dcnr.session.log import object_key
+from dcnr.session.release import shared_key, weights_key
+from dcnr.session.tokens import check, writer
+
+Answer = Callable[[Any], None]
+Question = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
+Columns = Mapping[str, tuple[tuple[int, ...], str]]
+"""Of a dataset: shape without the row axis, and dtype, by name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Habits:
+    """Unusual behaviour that a store is allowed to have."""
+
+    failure_share: float = 0.0
+    """Share of calls that fail although the store is available."""
+    ghost_share: float = 0.0
+    """Share of creates and hints that report a failure and are carried out up to ``ghost_us`` later."""
+    ghost_us: int = 0
+    list_lag_us: int = 0
+    """Lists may miss objects that were created within this time, and contain objects that were deleted within it."""
+
+
+class Store:
+    """The durable objects and the running calls."""
+
+    def __init__(self, world: Timeline, delay_us: tuple[int, int], habits: Habits, seed: int = 0) -> None:
+        self._world = world
+        self.delay_us = delay_us
+        self._habits = habits
+        # A separate generator, so that a store without this behaviour does not change the world's random numbers.
+        self._chance = random.Random(f"store habits {seed}")
+        self.away = self.read_only = False
+        self.cut_from: set[str] = set()
+        """Processes that cannot reach the store."""
+        self.ghosts = self.list_lags = 0
+        """Numbers of late writes and of outdated lists."""
+        self._born_us: dict[str, int] = {}
+        self._gone_us: dict[str, int] = {}
+        self.objects: dict[str, bytes] = {}
+        self.damaged: set[str] = set()
+        """Keys that a fault has damaged, which checkers ignore."""
+        self.on_created: Callable[[str, bytes], None] = lambda key, data: None
+        self.on_deleted: Callable[[str], None] = lambda key: None
+
+    def _delay(self) -> int:
+        low, high = self.delay_us
+        tail = self._world.random.random()
+        return self._world.random.randint(low, high) + (10 * high if tail < 0.02 else 0)
+
+    @property
+    def answer_us_max(self) -> int:
+        """The longest time until a call is answered: two delays, to the store and back."""
+        return 2 * 11 * self.delay_us[1]
+
+    def fails(self, caller: Process) -> bool:
+        """Whether a call made now fails."""
+        if self.away or caller.name in self.cut_from:
+            return True
+        return self._habits.failure_share > 0 and self._world.random.random() < self._habits.failure_share
+
+    def _ghost_us(self) -> int:
+        """Delay of a write whose caller gets an error at once; 0 = a normal write."""
+        if self._habits.ghost_share == 0 or self._chance.random() >= self._habits.ghost_share:
+            return 0
+        return self._chance.randint(1, self._habits.ghost_us)
+
+    def create(self, owner: Process, key: str, data: bytes, answer: Answer) -> None:
+        """``answer`` gets ``None`` (created), the bytes that are there, or a reason as ``str`` (outcome unknown)."""
+        if self.read_only:
+            self._world.after(self._delay(), lambda: answer("the store takes no writes"))
+            return
+        fails = self.fails(owner)
+        lands = not fails or (self._world.random.random() < 0.5 and owner.name not in self.cut_from)
+        survives = self._world.random.random() < 0.5
+        ghost_us = self._ghost_us()
+        life = owner.life
+        outcome: list[Any] = ["the store did not answer"]
+
+        def land() -> None:
+            # When a process dies, some of its calls are lost.
+            if not lands or (owner.life != life and not survives):
+                return
+            put()
+
+        def put() -> None:
+            there = self.objects.get(key)
+            if there is None:
+                self._write(key, data)
+                self.damaged.discard(key)
+                self.on_created(key, data)
+                outcome[0] = None
+            else:
+                outcome[0] = there
+
+        delay = self._delay()
+        if ghost_us and lands:
+            self._ghost(delay + ghost_us, put)
+            lands, fails = False, True
+        self._world.after(delay, land)
+        self._world.after(delay + self._delay(), lambda: answer("the store did not answer" if fails else outcome[0]))
+
+    def _ghost(self, delay_us: int, put: Callable[[], None]) -> None:
+        """Carry out a write that has reached the store, even if its caller has died or the store has become unavailable."""
+
+        def land() -> None:
+            self.ghosts += 1
+            put()
+
+        self._world.after(delay_us, land)
+
+    def _write(self, key: str, data: bytes) -> None:
+        if key not in self.objects:
+            self._born_us[key] = self._world.now_us
+        self.objects[key] = data
+
+    def _remove(self, key: str) -> None:
+        del self.objects[key]
+        self._gone_us[key] = self._world.now_us
+
+    def listed(self, prefix: str) -> tuple[str, ...]:
+        """Names with a prefix, ascending, as in a current list."""
+        names = {k for k in self.objects if k.startswith(prefix)}
+        lag_us = self._habits.list_lag_us
+        if lag_us:
+            since = self._world.now_us - lag_us
+            late = [k for k in sorted(names) if self._born_us.get(k, -lag_us) > since and self._chance.random() < 0.5]
+            still = [
+                k
+                for k, gone_us in self._gone_us.items()
+                if k.startswith(prefix) and k not in names and gone_us > since and self._chance.random() < 0.5
+            ]
+            self.list_lags += bool(late or still)
+            names = names.difference(late).union(still)
+        return tuple(sorted(names))
+
+    def get(self, caller: Process, key: str, answer: Answer) -> None:
+        """``answer`` gets bytes, ``None`` (nothing there) or a reason as ``str``."""
+        fails = self.fails(caller)
+        found: list[Any] = [None]
+        delay = self._delay()
+
+        def read() -> None:
+            # Like the real one, it looks for objects of sessions among the weights of releases.
+            there = self.objects.get(key, self.objects.get(shared_key(key)))
+            found[0] = "the store did not answer" if fails else there
+
+        self._world.after(delay, read)
+        self._world.after(delay + self._delay(), lambda: answer(found[0]))
+
+    def delete(self, owner: Process, keys: tuple[str, ...]) -> None:
+        life = owner.life
+
+        def land() -> None:
+            if owner.life == life or self._world.random.random() < 0.5:
+                for key in keys:
+                    if not self.read_only and not self.fails(owner) and key in self.objects:
+                        self._remove(key)
+                        self.on_deleted(key)
+
+        self._world.after(self._delay(), land)
+
+    def hint(self, owner: Process, key: str, data: bytes, then: Callable[[str], None] = lambda reason: None) -> None:
+        """``then`` gets the reason of a failure, or ''."""
+        if self.read_only:
+            self._world.after(0, lambda: then("it is read-only"))
+            return
+        life = owner.life
+        ghost_us = self._ghost_us()
+
+        def land() -> None:
+            written = owner.life == life and not self.fails(owner)
+            if written:
+                self._write(key, data)
+            then("" if written else "the store did not answer")
+
+        if ghost_us and owner.name not in self.cut_from:
+            self._ghost(ghost_us, lambda: self._write(key, data))
+        else:
+            self._world.after(self._delay(), land)
+
+    def damage(self, key: str, missing: bool) -> None:
+        """A fault that deletes or changes an object."""
+        self.damaged.add(key)
+        if missing:
+            self._remove(key)
+        else:
+            self.objects[key] = self.objects[key][:-1] + bytes([self.objects[key][-1] ^ 1])
+
+    def mend(self, key: str, damaged: bytes) -> None:
+        """Remove an object that a fault has damaged, if it still exists."""
+        if self.objects.get(key) == damaged:
+            self._remove(key)
+
+
+class StoreEffects:
+    """An orchestrator's store effects as events."""
+
+    def __init__(self, world: Timeline, store: Store) -> None:
+        self._world = world
+        self._store = store
+        self._flows = Flows()
+
+    def perform(self, process: Process, effect: Question) -> None:
+        life = process.life
+
+        def deliver(event: Event) -> None:
+            if process.life == life:
+                self._world.on(process, lambda: self._world.deliver(process, event))
+
+        self._flows.start(self._answer(process, effect), deliver)
+
+    async def _answer(self, process: Process, effect: Question) -> Event:
+        try:
+            return await self._outcome(process, effect)
+        except StoreUnavailable as error:
+            return StoreFailed(id=effect.id, reason=str(error))
+
+    async def _outcome(self, process: Process, effect: Question) -> Event:
+        id = effect.id
+        damaged: dict[str, str] = {}
+        match effect:
+            case StoreCreate(key=key, data=data):
+                there = await self._created(process, key, data)
+                return StoreCreated(id=id) if there is None else StoreTaken(id=id, data=there)
+            case StoreGet(key=key):
+                return StoreGot(id=id, data=await self._read(process, key))
+            case StoreList(prefix=prefix):
+                await self._read(process, prefix)
+                return StoreListed(id=id, keys=self._store.listed(prefix))
+            case StoreCheck(keys=keys):
+                for key in keys:
+                    found = await self._read(process, key)
+                    if found is None:
+                        damaged[key] = "missing"
+                    elif hashlib.sha256(found).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
+                        damaged[key] = "the hash of its bytes is wrong"
+            case StoreCopy(pairs=pairs):
+                for source, target in pairs:
+                    found = await self._read(process, source)
+                    if found is None:
+                        damaged[source] = "missing"
+                    else:
+                        await self._created(process, target, found)
+            case StoreWeights(source=source):
+                found = await self._read(process, source)
+                if found is None:
+                    return StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
+                weights = json_bytes(json.loads(found) | {"version": 0})
+                sha256 = Sha256(hashlib.sha256(weights).hexdigest())
+                await self._created(process, weights_key(sha256), weights)
+                return StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
+        return StoreChecked(id=id, damaged=damaged)
+
+    async def _created(self, process: Process, key: str, data: bytes) -> bytes | None:
+        return _outcome(await Asked(lambda then: self._store.create(process, key, data, then)))
+
+    async def _read(self, process: Process, key: str) -> bytes | None:
+        return _outcome(await Asked(lambda then: self._store.get(process, key, then)))
+
+
+def _outcome(found: bytes | str | None) -> bytes | None:
+    """Raises :class:`StoreUnavailable` for a reason."""
+    if isinstance(found, str):
+        raise StoreUnavailable(found)
+    return found
+
+
+_TRY_AGAIN_US = 300_000
+
+
+@dataclass(frozen=True, slots=True)
+class Passing:
+    """A temporary failure: the adapter tries again until its time is over."""
+
+    reason: str
+
+
+_BROKEN = Passing("the connection broke")
+
+
+class DataService:
+    """Serves rows and objects for an orchestrator's tokens. Answers are values, or reasons as ``str``."""
+
+    def __init__(
+        self,
+        world: Timeline,
+        store: Store,
+        network: Network,
+        columns: Columns,
+        on_kept: Callable[[Process, SessionId], None],
+    ) -> None:
+        """``on_kept`` is called with a PNode and the session whose state it has received from another one."""
+        self._world = world
+        self._store = store
+        self._network = network
+        self._columns = columns
+        self._on_kept = on_kept
+        self._flows = Flows()
+        self._uploads: set[tuple[str, int, int]] = set()
+        """Those in progress: process, its life, and the id of the effect."""
+
+    def _call(
+        self,
+        process: Process,
+        peer: PeerId,
+        serve: Callable[[Process], Flow[Any]],
+        end: Callable[[Any], Event],
+        once: bool = False,
+        wanted: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """``serve`` runs at the process that is asked; ``end`` makes the event at the one that asks. ``once``: there is
+        no second try. ``wanted``: whether the call has not been stopped."""
+        world, life = self._world, process.life
+        target = world.by_peer.get(peer)
+        give_up_us = world.now_us + int(world.limits.transfer_timeout_s * 1e6)
+
+        async def work() -> None:
+            while process.life == life and wanted():
+                outcome = await self._attempt(process, target, serve)
+                if not isinstance(outcome, Passing):
+                    assert target is not None
+                    await self._pause(self._network.latency(process.name, target.name))
+                    tell(outcome)
+                    return
+                if once or world.now_us + _TRY_AGAIN_US > give_up_us:
+                    tell(outcome.reason)
+                    return
+                await self._pause(_TRY_AGAIN_US)
+
+        def tell(outcome: Any) -> None:
+            if process.life == life:
+                world.on(process, lambda: world.deliver(process, end(outcome)) if wanted() else None, life)
+
+        self._flows.start(work())
+
+    async def _attempt(self, process: Process, target: Process | None, serve: Callable[[Process], Flow[Any]]) -> Any:
+        world = self._world
+        if target is None or target.machine is None or not self._network.reachable(process.name, target.name):
+            return Passing("the data service cannot be reached")
+        life = target.life
+
+        def ask(then: Answer) -> None:
+            def arrive() -> None:
+                if target.life != life:
+                    then(None)
+                else:
+                    world.on(target, lambda: self._flows.start(serve(target), then), life)
+
+            world.after(self._network.latency(process.name, target.name), arrive)
+            # The process died during the call.
+            world.after(20_000_000, lambda: None if target.life == life else then(None))
+
+        outcome = await Asked(ask)
+        if target.life != life or not self._network.reachable(process.name, target.name):
+            return Passing("the data service went away")
+        return outcome
+
+    async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
+        """Whether an object has crossed the lines. That takes no time here; see :mod:`dcnr.devtools.sim.lines`."""
+        return True
+
+    def _pause(self, delay_us: int) -> Asked[None]:
+        return Asked(lambda then: self._world.after(delay_us, lambda: then(None)))
+
+    def _refused(self, service: Process, token: str, scope: str) -> str | None:
+        try:
+            check(service.secret, token, scope, self._world.local_s(service))
+        except Refused as error:
+            return str(error)
+        return None
+
+    def download(self, process: Process, effect: Download) -> None:
+        id, world = effect.id, self._world
+        kept = process.snapshots.get((effect.session, effect.sha256)) or process.guarded.get(
+            (effect.session, effect.sha256)
+        )
+        if kept is not None:
+            event = Downloaded(id=id, handle=process.table.put(kept, "local snapshot", len(kept)), local=True)
+            world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, event), process)
+            return
+
+        def end(outcome: Any) -> Event:
+            if isinstance(outcome, str):
+                return TransferFailed(id=id, reason=outcome)
+            return Downloaded(id=id, handle=process.table.put(outcome, "downloaded", len(outcome)), local=False)
+
+        self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
+
+    def obtain(self, process: Process, effect: Obtain) -> None:
+        key, world = (effect.session, effect.sha256), self._world
+
+        def end(outcome: Any) -> Event:
+            if isinstance(outcome, str):
+                return TransferFailed(id=effect.id, reason=outcome)
+            process.snapshots[key] = outcome
+            return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+
+        if (kept := process.snapshots.get(key) or process.guarded.get(key)) is not None:
+            world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, end(kept)), process)
+        else:
+            self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
+
+    def _object(self, process: Process, effect: Download | Obtain) -> Callable[[Process], Flow[Any]]:
+        """What serves it, at a PNode or from the store."""
+        session, sha256, token = effect.session, effect.sha256, effect.token
+
+        async def serve(service: Process) -> Any:
+            found = await read(service)
+            if isinstance(found, bytes) and not await self._carry(service, process, effect, found):
+                return _BROKEN
+            return found
+
+        async def read(service: Process) -> Any:
+            if effect.address:
+                if service.misbehave == WITHHELD:
+                    return "it is not stored here"
+                if token not in service.admitted.get(session, ()):
+                    return "the token gives no access"
+                kept = service.guarded.get((session, sha256)) or service.snapshots.get((session, sha256))
+                return kept or "it is not stored here"
+            refusal = self._refused(service, token, f"objects/{session}/read")
+            if refusal is not None:
+                return refusal
+            data: Any = await Asked(lambda then: self._store.get(service, object_key(session, sha256), then))
+            if isinstance(data, str):
+                return Passing(data)
+            if data is None:
+                return "no such object"
+            return data if hashlib.sha256(data).hexdigest() == sha256 else "the hash of the object is wrong"
+
+        return serve
+
+    def upload(self, process: Process, effect: Upload) -> None:
+        id, session, sha256, token = effect.id, effect.session, effect.sha256, effect.token
+        wrong = "the hash of its bytes is wrong"
+
+        async def serve(service: Process) -> Any:
+            data = process.snapshots.get((session, sha256))
+            for retained in process.retained.get(session, {}).values():
+                if sha256 in retained:  # A tensor is a digest here.
+                    data = str(retained[sha256]).encode()
+            if effect.address:
+                if token not in service.admitted.get(session, ()) or data is None:
+                    return "the token gives no access" if data else "the snapshot is missing"
+                if process.misbehave == MISLABELLED:
+                    return wrong
+                if service.full:
+                    return "no space left on device"
+                if not await self._carry(process, service, effect, data):
+                    return _BROKEN
+                service.guarded[session, sha256] = data
+                self._on_kept(service, session)
+                return True
+            refusal = self._refused(service, token, f"objects/{session}/write")
+            if refusal is not None or data is None:
+                return refusal or "the snapshot is missing"
+            if process.misbehave == MISLABELLED:
+                self._world.deliver(service, ObjectRefused(session=session, peer=writer(token), reason=wrong))
+                return wrong
+            if not await self._carry(process, service, effect, data):
+                return _BROKEN
+            key, kept = object_key(session, sha256), data
+            there: Any = await Asked(lambda then: self._store.create(service, key, kept, then))
+            if isinstance(there, str):
+                return Passing(there)
+            if there is not None and hashlib.sha256(there).hexdigest() != sha256:
+                # Replace a damaged object, which nothing can be using.
+                self._store.mend(key, there)
+                return Passing("the object was damaged")
+            return True
+
+        def end(outcome: Any) -> Event:
+            self._uploads.remove(upload)
+            return TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else Uploaded(id=id)
+
+        def wanted() -> bool:
+            return upload in self._uploads
+
+        upload = process.name, process.life, id
+        self._uploads.add(upload)
+        self._call(process, effect.peer, serve, end, once=bool(effect.address), wanted=wanted)
+
+    def stop_upload(self, process: Process, id: int) -> None:
+        upload = process.name, process.life, id
+        if upload in self._uploads:
+            self._uploads.remove(upload)
+            event = TransferFailed(id=id, reason="the upload is not needed any more")
+            self._world.after(1, lambda: self._world.deliver(process, event), process)
+
+    def fetch_retained(self, process: Process, effect: FetchRetained) -> None:
+        own = not effect.peer
+
+        async def serve(service: Process) -> Any:
+            if service.misbehave == WITHHELD and not own:
+                return "they are not stored here"
+            if not own and effect.token not in service.admitted.get(effect.session, ()):
+                return "the token gives no access"
+            steps = service.retained.get(effect.session, {}).values()
+            kept = {sha256: value for found in steps for sha256, value in found.items()}
+            missing = [tensor.digest for tensor in effect.tensors if tensor.digest not in kept]
+            if missing:
+                return f"{missing[0]} is not stored here"
+            return [kept[Sha256(tensor.digest or "")] for tensor in effect.tensors]
+
+        def end(outcome: Any) -> Event:
+            if isinstance(outcome, str):
+                return TransferFailed(id=effect.id, reason=outcome)
+            tensors = tuple(
+                process.table.tensor(value, "retained", tensor.shape, tensor.dtype, tensor.digest)
+                for tensor, value in zip(effect.tensors, outcome, strict=True)
+            )
+            return Fetched(id=effect.id, tensors=tensors)
+
+        self._call(process, process.peer if own else effect.peer, serve, end, once=True)
+
+    def fetch(self, process: Process, id: int, peer: PeerId, ref: RowsRef) -> None:
+        async def serve(service: Process) -> Any:
+            refusal = self._refused(service, ref.token, f"rows/{ref.dataset}")
+            if refusal is not None:
+                return refusal
+            away = self._store.fails(service)
+            await self._pause(1_000)
+            return Passing("the store did not answer") if away else True
+
+        def end(outcome: Any) -> Event:
+            if isinstance(outcome, str):
+                return TransferFailed(id=id, reason=outcome)
+            tensors = []
+            for column in ref.columns:
+                value = rows_digest(ref.dataset, ref.split, ref.rows, column)
+                shape, dtype = self._columns[column]
+                tensors.append(process.table.tensor(value, f"rows {column}", (len(ref.rows), *shape), dtype, value))
+            return Fetched(id=id, tensors=tuple(tensors))
+
+        self._call(process, peer, serve, end)

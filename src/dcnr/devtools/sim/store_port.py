@@ -1,0 +1,73 @@
+"""A simulated store behind the port of real ones, for code that runs on :mod:`dcnr.devtools.sim.loop`."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.store import Answer, Store
+from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreUnavailable
+from dcnr.ids import Sha256
+
+_ATTEMPTS = 3
+"""Like the adapter for S3, this one repeats a failed call."""
+
+
+class Port:
+    """Implements :class:`dcnr.runtime.ports.Store` for one process."""
+
+    def __init__(self, url: str, store: Store, process: Process) -> None:
+        self.url = url
+        self._store = store
+        self._process = process
+
+    async def _call(self, ask: Callable[[Answer], None]) -> Any:
+        for _ in range(_ATTEMPTS):
+            future = asyncio.get_running_loop().create_future()
+            ask(lambda found, future=future: None if future.done() else future.set_result(found))  # type: ignore[misc]
+            if not isinstance(found := await future, str):
+                return found
+        raise StoreUnavailable(f"{self.url}: {found}")
+
+    async def create(self, key: str, data: bytes) -> None:
+        if await self._call(lambda then: self._store.create(self._process, key, data, then)) is not None:
+            raise AlreadyExists(key)
+
+    async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
+        data = b"".join([chunk async for chunk in chunks])
+        # The shards of the simulated dataset have no real bytes.
+        if hashlib.sha256(data).hexdigest() != sha256 and not key.startswith("datasets/shards/"):
+            raise CorruptObject(key)
+        await self.create(key, data)
+
+    async def _there(self, key: str) -> bytes | None:
+        await self._call(lambda then: self._store.get(self._process, key, then))
+        return self._store.objects.get(key)
+
+    async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
+        if (data := await self._there(key)) is None:
+            raise NotFound(key)
+        return data[start : None if length is None else start + length]
+
+    async def size(self, key: str) -> int:
+        return len(await self.get(key))
+
+    async def sha256(self, key: str) -> Sha256:
+        return Sha256(hashlib.sha256(await self.get(key)).hexdigest())
+
+    async def signed_get(self, key: str, valid_s: float) -> None:
+        """It offers no addresses."""
+
+    async def put_hint(self, key: str, data: bytes) -> None:
+        self._store.hint(self._process, key, data)
+
+    async def delete(self, key: str) -> None:
+        self._store.delete(self._process, (key,))
+        await self._there(key)
+
+    async def list(self, prefix: str) -> list[str]:
+        await self._there(prefix)
+        return list(self._store.listed(prefix))

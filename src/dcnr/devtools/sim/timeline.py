@@ -1,0 +1,127 @@
+"""Virtual time, the processes that live in it, and the trace: what the simulated network, store and checkers use of the world."""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+import random
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from dcnr.config import Limits
+from dcnr.devtools.sim.process import Process, Reply
+from dcnr.devtools.sim.trace import brief
+from dcnr.ids import PeerId
+from dcnr.machine import Event, Request
+
+Entry = tuple[int, str, str, Any]
+"""An entry of the trace: microseconds, process, text, and subject."""
+
+
+def written(entry: Entry) -> str:
+    """An entry of the trace as a readable line."""
+    time_us, name, text, thing = entry
+    return f"{time_us / 1e6:12.6f} {name:14} {text}" + ("" if thing is None else f" {brief(thing)}")
+
+
+class Timeline(ABC):
+    """One heap of events and one random generator."""
+
+    def __init__(self, seed: int, limits: Limits, trace: bool) -> None:
+        self.random = random.Random(seed)
+        self.limits = limits
+        self.now_us = 0
+        self._heap: list[tuple[int, int, Callable[[], None]]] = []
+        self._order = 0
+        self.processes: list[Process] = []
+        self.by_peer: dict[PeerId, Process] = {}
+        self._requests = 0
+        self._digest = hashlib.blake2b(digest_size=16)
+        self._trace = trace
+        self.lines: deque[Entry] = deque(maxlen=None if trace else 40)
+
+    # --- time ----------------------------------------------------------------------------------------------
+
+    def at_us(self, time_us: int, act: Callable[[], None]) -> None:
+        self._order += 1
+        heapq.heappush(self._heap, (max(time_us, self.now_us), self._order, act))
+
+    def after(self, delay_us: int, act: Callable[[], None], process: Process | None = None) -> None:
+        """Schedule a call. With ``process`` it only happens in the same life, and after a pause of the process."""
+        if process is None:
+            self.at_us(self.now_us + delay_us, act)
+            return
+        life = process.life
+        self.at_us(self.now_us + delay_us, lambda: self.on(process, act, life))
+
+    def on(self, process: Process, act: Callable[[], None], life: int | None = None) -> None:
+        """Call something for a process now, or after its pause."""
+        if process.machine is None or (life is not None and process.life != life):
+            return
+        if process.paused:
+            process.backlog.append(act)
+        else:
+            act()
+
+    def run(self, until_us: Callable[[], int], done: Callable[[], bool]) -> bool:
+        """Run until ``done``. Returns ``False`` if the time is over first. Raises :class:`Violation`."""
+        while self._heap:
+            if done():
+                return True
+            time_us, _, act = heapq.heappop(self._heap)
+            if time_us > until_us():
+                self.now_us = until_us()
+                return False
+            self.now_us = time_us
+            act()
+        return done()
+
+    def local_s(self, process: Process) -> float:
+        return (process.clock_us + self.now_us + self.now_us * process.clock_ppm // 1_000_000) / 1e6
+
+    # --- processes -----------------------------------------------------------------------------------------
+
+    @property
+    def has_liars(self) -> bool:
+        """Whether a PNode misbehaves on purpose."""
+        return any(process.misbehave for process in self.processes)
+
+    def add(self, process: Process) -> None:
+        self.processes.append(process)
+        self.by_peer.setdefault(process.peer, process)
+
+    def live_processes(self) -> list[Process]:
+        return [p for p in self.processes if p.machine is not None]
+
+    @abstractmethod
+    def deliver(self, process: Process, event: Event) -> None:
+        """Pass one event to the state machine and perform its effects. Raises :class:`~dcnr.devtools.sim.violation.Violation`."""
+
+    def request(self, process: Process, message: Any, reply: Reply, *, local: bool = False) -> int:
+        """A call arrives at an orchestrator. Returns its id."""
+        self._requests += 1
+        id = self._requests
+        process.requests[id] = reply
+        self.on(process, lambda: self.deliver(process, Request(id=id, message=message, local=local)))
+        return id
+
+    # --- trace ---------------------------------------------------------------------------------------------
+
+    def note(self, process: Process, what: str, thing: Any) -> None:
+        self.line(process, f"({what})", thing)
+
+    def line(self, process: Process | None, text: str, thing: Any = None) -> None:
+        """Add an entry to the trace. Without a requested trace, only kinds are hashed, and only the last lines can be printed."""
+        name = process.name if process else "world"
+        entry = (self.now_us, name, text, thing)
+        self.lines.append(entry)
+        if self._trace:
+            self._digest.update(written(entry).encode())
+        else:
+            inner = type(getattr(thing, "message", None)).__name__
+            self._digest.update(f"{self.now_us} {name} {text} {type(thing).__name__} {inner}".encode())
+
+    def trace_digest(self) -> str:
+        return self._digest.hexdigest()

@@ -1,0 +1,147 @@
+"""Simulated users who ask a model for text, with the client library as it is, while releases are promoted."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from types import SimpleNamespace
+from typing import Any
+
+from dcnr.devtools.sim.loop import VirtualLoop
+from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.releases import ANSWERING
+from dcnr.devtools.sim.servings import VOCABULARY, drawn
+from dcnr.devtools.sim.violation import Violation
+from dcnr.devtools.sim.world import World
+from dcnr.errors import DCNRError, Unreachable
+from dcnr.machine import RequestGone
+from dcnr.protocol import messages as m
+
+_HANDLED_US = 5_000_000
+"""Questions come within this time, and another release is promoted."""
+
+
+class _Connection:
+    """To an orchestrator and its data service. Implements what the client library needs of both."""
+
+    def __init__(self, world: World, process: Process) -> None:
+        self._world, self._process = world, process
+
+    async def call(self, message: m.Message) -> m.Message:
+        async with aclosing(self.stream(message)) as replies, asyncio.timeout(self._world.limits.request_timeout_s):
+            async for reply in replies:
+                return reply
+        raise Unreachable("the call has ended without an answer")
+
+    async def stream(self, message: m.Message) -> AsyncGenerator[m.Message]:
+        world, process = self._world, self._process
+        await _travel(world, process)
+        if process.machine is None:
+            raise Unreachable("its port refuses connections")
+        replies: asyncio.Queue[tuple[m.Message, bool]] = asyncio.Queue()
+        arrived_us = 0
+
+        def reply(message: m.Message, last: bool) -> None:
+            nonlocal arrived_us  # A stream keeps its order.
+            arrived_us = max(world.now_us + world.network.latency("client", process.name), arrived_us + 1)
+            world.at_us(arrived_us, lambda: replies.put_nowait((message, last)))
+
+        id, life, last = world.request(process, message, reply), process.life, False
+        try:
+            while not last:
+                found, last = await replies.get()
+                if isinstance(found, m.Refusal) and found.kind == "Unreachable":
+                    raise Unreachable(found.reason)
+                yield found
+        finally:
+            if not last and process.life == life:
+                process.requests.pop(id, None)
+                world.after(0, lambda: world.deliver(process, RequestGone(id=id)), process)
+
+    async def answer(self, addresses: Sequence[str], question: m.Ask) -> AsyncGenerator[m.Answered]:
+        process = next(process for process in self._world.processes if process.address in addresses)
+        await _travel(self._world, process)
+        async with aclosing(self._world.servings.answer(process, question)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def close(self) -> None:
+        pass
+
+
+async def _travel(world: World, process: Process) -> None:
+    await asyncio.sleep(world.network.latency("client", process.name) / 1e6)
+
+
+class Users:
+    """See the module's docstring. ``client``: the class :class:`~dcnr.client.requests.Requests`. ``on_token`` is called with the number of
+    tokens that all of them have got."""
+
+    def __init__(
+        self, world: World, client: Any, orchestrators: Sequence[Process], count: int, on_token: Callable[[int], None]
+    ) -> None:
+        self._world, self._client, self._orchestrators = world, client, orchestrators
+        self._on_token = on_token
+        self._loop = VirtualLoop(world)
+        self._tokens = 0
+        self.open = dict.fromkeys(range(count))
+        """Questions without a complete answer."""
+        if count:
+            self._loop.start(self._work())
+
+    def end(self) -> None:
+        """They lose interest."""
+        self._loop.end()
+
+    async def _work(self) -> None:
+        world = self._world
+        processes = {process.address: process for process in self._orchestrators}
+        toolkit = SimpleNamespace(
+            open_calls=lambda address: _Connection(world, processes[address]),
+            open_data=lambda address: _Connection(world, processes[address]),
+            community="",
+        )
+        draw = random.Random(f"users {world.random.random()}")
+        async with (
+            self._client(",".join(processes), toolkit, world.limits) as client,
+            client.answers("current") as answers,
+        ):
+            questions = [self._ask(answers, number, random.Random(draw.random())) for number in self.open]
+            await asyncio.gather(self._promote(client, draw), *questions)
+
+    async def _promote(self, client: Any, draw: random.Random) -> None:
+        for release in (ANSWERING[1], ANSWERING[0]):
+            await asyncio.sleep(draw.uniform(0, _HANDLED_US / 1e6))
+            request, done = m.PromoteSession(session="", step=0, release=release), False
+            while not done and self.open:
+                try:
+                    async with aclosing(client.stream(request)) as replies:
+                        async for reply in replies:
+                            done = bool(reply.releases)
+                except DCNRError:  # An orchestrator is away, or the store.
+                    await asyncio.sleep(1.0)
+
+    async def _ask(self, answers: Any, number: int, draw: random.Random) -> None:
+        """Answers: every question gets a complete answer, with the tokens of the undisturbed model."""
+        await asyncio.sleep(draw.uniform(0, _HANDLED_US / 1e6))
+        seed, length = draw.getrandbits(16), draw.randint(1, 20)
+        text = [draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6))]
+        asked, finish = len(text), ""
+        try:
+            async with aclosing(answers.stream(tuple(text), max_tokens=length, seed=seed)) as pieces:
+                async for piece in pieces:
+                    finish = piece.finish
+                    for token in piece.tokens:
+                        model = self._world.servings.names[piece.fingerprint.partition("-")[0]]
+                        if token != drawn(model, text, seed):
+                            raise Violation("Answers", f"token {len(text) - asked + 1} of answer {number} is wrong")
+                        text.append(token)
+                        self._tokens += 1
+                        self._on_token(self._tokens)
+        except DCNRError as error:
+            raise Violation("Answers", f"question {number} is not answered: {type(error).__name__}: {error}") from error
+        if len(text) - asked != length or not finish:
+            raise Violation("Answers", f"answer {number} ends after {len(text) - asked} of {length} tokens")
+        del self.open[number]

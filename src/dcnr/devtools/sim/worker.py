@@ -1,0 +1,373 @@
+"""The simulated executor of a compute worker: runs ``dcnr.pnode.tasks`` with hash chains and checks the requests."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State
+from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.violation import Violation
+from dcnr.ids import Sha256, VNodeId
+from dcnr.machine import Handle, TensorRef
+from dcnr.model.network import Segment
+from dcnr.pnode.tasks import (
+    Backward,
+    BackwardDone,
+    Compare,
+    CompareDone,
+    Forward,
+    ForwardDone,
+    Load,
+    Loaded,
+    Snapshot,
+    SnapshotDone,
+    States,
+    Summarize,
+    Summarized,
+    Task,
+    Update,
+    UpdateDone,
+)
+from dcnr.protocol.messages import Deviation
+from dcnr.session.recipe import Recipe, grad_scale
+from dcnr.trust.bounds import Measure
+from dcnr.trust.tolerance import SKETCH
+
+
+class ComputeError(Exception):
+    """A kernel failed; the state machine receives ``ComputeFailed``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Saved:
+    """The data that forward keeps for backward, per VNode: the weights that it read, and a digest."""
+
+    oracle: Oracle
+    """Its session's."""
+    segment: Segment
+    step: int
+    microbatch: int
+    nodes: dict[VNodeId, tuple[Digest, Digest]]
+    reads: tuple[Handle, ...]
+
+
+def _deviation(ours: Digest, theirs: Digest) -> Deviation:
+    """Equal results have equal sketches, others do not."""
+    return Deviation(error=0.0 if ours == theirs else math.inf, sketch=(float(int(ours[:8], 16)),) * SKETCH)
+
+
+class Executor:
+    """One per process life. ``oracles``: one per session, which differ by seed; the checks compare with them."""
+
+    def __init__(
+        self,
+        table: Table,
+        oracles: Sequence[Oracle],
+        not_finite: tuple[VNodeId, int] | None = None,
+        *,
+        all_honest: bool = True,
+    ) -> None:
+        """``all_honest`` False: a PNode of the world misbehaves on purpose, so weights may differ from those of the oracles."""
+        self._table = table
+        self._all_honest = all_honest
+        self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
+        self._not_finite = not_finite
+        self._valid_targets: dict[tuple[int, VNodeId], int] = {}
+
+    def _oracle_by(self, recipe: Recipe) -> Oracle:
+        """Of the session that this recipe trains."""
+        return self._oracles[recipe.seed]
+
+    def oracle_of(self, task: Task) -> Oracle | None:
+        """Of the session that a task is for; ``None`` where it names none."""
+        if isinstance(task, Backward):
+            saved = self._table.get(task.saved)
+            assert isinstance(saved, Saved)
+            return saved.oracle
+        return self._oracle_by(task.recipe) if isinstance(task, Load | Forward | Update) else None
+
+    def handles(self, task: Task) -> list[Handle]:
+        """All handles of a task, which must be valid from its start to its end."""
+        match task:
+            case Load(source=source):
+                return [] if source is None else [source]
+            case Forward(states=states, inputs=inputs):
+                return [*(h for _, h in states), *(t.handle for t in inputs)]
+            case Backward(states=states, grads=grads, saved=saved):
+                return [*(h for _, h in states), *(t.handle for t in grads), saved]
+            case Summarize(states=states) | Update(states=states) | Snapshot(states=states):
+                return [h for _, h in states]
+            case Compare(ours=ours, theirs=theirs):
+                return [t.handle for t in (*ours, *theirs)]
+
+    def execute(self, task: Task) -> Any:
+        """Raises :class:`ComputeError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
+        match task:
+            case Load():
+                return self._load(task)
+            case Forward():
+                return self._forward(task)
+            case Backward():
+                return self._backward(task)
+            case Summarize():
+                return self._summarize(task)
+            case Update():
+                return self._update(task)
+            case Snapshot():
+                return self._snapshot(task)
+            case Compare(ours=ours, theirs=theirs):
+                values = ([self._table.get(t.handle) for t in tensors] for tensors in (ours, theirs))
+                return CompareDone(deviations=tuple(_deviation(*pair) for pair in zip(*values, strict=True)))
+
+    def failed(self, task: Task) -> None:
+        """Release the handles that a task consumes, also if the task failed."""
+        if isinstance(task, Backward):
+            self._table.release(task.saved)
+
+    def _load(self, task: Load) -> Loaded:
+        oracle = self._oracle_by(task.recipe)
+        info = oracle.network.vnodes[task.vnode]
+        if not info.parameters:
+            raise ComputeError(f"{task.vnode} has no state to load")
+        if task.source is None:
+            state = State(vnode=task.vnode, weights=oracle.kernels.initial(task.vnode), version=0, oracle=oracle)
+        else:
+            try:
+                value = json.loads(self._table.get(task.source))
+                state = State(vnode=task.vnode, weights=value["weights"], version=value["version"], oracle=oracle)
+                state.earlier = value.get("earlier", "")
+            except (ValueError, KeyError, TypeError) as error:
+                raise ComputeError(f"state object of {task.vnode} cannot be read: {error}") from error
+            self._check_weights(state, "Load")
+        if task.recipe.delay:
+            state.earlier = state.earlier or state.weights
+        sha256 = state_sha256(state) if task.hashes else Sha256("")
+        return Loaded(state=self._table.put(state, f"state {task.vnode}", info.parameter_bytes), sha256=sha256)
+
+    def _states(self, states: States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
+        """``oracle``: whose session they must be of; ``None`` = of one, whichever it is."""
+        found: dict[VNodeId, State] = {}
+        for vnode, handle in states:
+            state = self._table.get(handle)
+            if not isinstance(state, State) or (state.vnode != vnode):
+                raise Violation("VersionRule", f"handle {handle} given as the state of {vnode} is {state!r:.200}")
+            oracle = oracle or state.oracle
+            if state.oracle is not oracle:
+                raise Violation("VersionRule", f"handle {handle} is a state of {vnode} in another session")
+            found[vnode] = state
+        return found
+
+    def _check_weights(self, state: State, where: str) -> None:
+        assert state.oracle is not None
+        vnode, expected = state.vnode, state.oracle.state(state.version)[state.vnode]
+        if state.weights != expected and self._all_honest:
+            raise Violation(
+                "Oracle", f"{where}: {vnode} at version {state.version} is {state.weights[:8]}, oracle {expected[:8]}"
+            )
+
+    @staticmethod
+    def _check_versions(oracle: Oracle, states: dict[VNodeId, State], step: int, what: str) -> None:
+        for vnode, state in states.items():
+            expected = oracle.version(vnode, step - 1)
+            if state.version != expected:
+                raise Violation(
+                    "VersionRule", f"{what} of step {step} reads {vnode} at version {state.version}, not {expected}"
+                )
+
+    @staticmethod
+    def _check_one_checkpoint(oracle: Oracle, states: dict[VNodeId, State]) -> None:
+        """Check that serving reads the states of one commit, not a mixture of versions."""
+        found = {state.version for vnode, state in states.items() if vnode in oracle.kernels.updated}
+        if len(found) > 1:
+            raise Violation("VersionRule", f"serving reads versions {sorted(found)} together")
+
+    def _forward(self, task: Forward) -> ForwardDone:
+        segment, oracle = task.segment, self._oracle_by(task.recipe)
+        network, kernels = oracle.network, oracle.kernels
+        definition = network.definition
+        states = self._states(task.states, oracle)
+        if tuple(states) != segment.states:
+            raise Violation("VersionRule", f"forward of {segment.vnodes} got states {tuple(states)}")
+        if task.training:
+            self._check_versions(oracle, states, task.step, f"forward of {segment.vnodes}")
+        else:
+            self._check_one_checkpoint(oracle, states)
+        if len(task.inputs) != len(segment.in_edges) + len(segment.inputs) + len(segment.costs):
+            raise ComputeError(f"segment {segment.index} got {len(task.inputs)} inputs")
+        values = [self._table.get(t.handle) for t in task.inputs]
+        edges: dict[int, Digest] = dict(zip(segment.in_edges, values, strict=False))
+        rest = values[len(segment.in_edges) :]
+        entering = {
+            (definition.inputs[p].node_id, definition.inputs[p].slot_id): v
+            for p, v in zip(segment.inputs, rest, strict=False)
+        }
+        targets = {
+            definition.costs[p].node_id: v for p, v in zip(segment.costs, rest[len(segment.inputs) :], strict=True)
+        }
+        for position, count in zip(segment.costs, task.valid_targets, strict=True):
+            cost = definition.costs[position].node_id
+            key = (oracle.recipe.seed, cost)
+            if task.training and self._valid_targets.setdefault(key, count) != count:
+                raise Violation("Oracle", f"valid targets of {cost} change from {self._valid_targets[key]} to {count}")
+        weights = {v: (s.earlier if task.training else "") or s.weights for v, s in states.items()}
+        nodes: dict[VNodeId, tuple[Digest, Digest]] = {}
+        losses: dict[VNodeId, float] = {}
+        correct: dict[VNodeId, tuple[int, ...]] = {}
+        for vnode in segment.vnodes:
+            info = network.vnodes[vnode]
+            inputs = [entering[vnode, s] if e is None else edges[e] for s, e in enumerate(info.in_edges)]
+            if vnode in targets:
+                inputs.append(targets[vnode])
+            read = kernels.weights_of(info, weights)
+            nodes[vnode] = (read, kernels.saved(info, inputs, task.step, task.first_row))
+            for slot, out in enumerate(info.out_edges):
+                value = kernels.output(info, read, inputs, slot, task.step, task.first_row)
+                if vnode in targets and slot == kernels.costs[vnode].slot_id:
+                    losses[vnode] = kernels.loss(value)
+                    correct[vnode] = kernels.correct(value, task.top_k) if task.top_k else ()
+                for edge in out:
+                    edges[edge] = value
+        outputs = tuple(self._edge_tensor(oracle, e, edges[e], "forward") for e in segment.out_edges)
+        saved = None
+        if segment.backward and task.training:
+            kept = Saved(
+                oracle=oracle,
+                segment=segment,
+                step=task.step,
+                microbatch=task.microbatch,
+                nodes=nodes,
+                reads=tuple(h for _, h in task.states),
+            )
+            size = sum(network.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
+            saved = self._table.put(kept, f"saved {segment.vnodes} {task.step}/{task.microbatch}", size)
+        return ForwardDone(
+            outputs=outputs,
+            results=(),
+            saved=saved,
+            losses=tuple(losses[definition.costs[p].node_id] for p in segment.costs),
+            seconds=0.0,
+            correct=tuple(correct[definition.costs[p].node_id] for p in segment.costs),
+            measures=_measures(task.measured),
+        )
+
+    def _edge_tensor(self, oracle: Oracle, edge: int, value: Digest, note: str) -> TensorRef:
+        source = oracle.network.definition.edges[edge]
+        spec = oracle.network.vnodes[source.source].outputs[source.source_slot]
+        return self._table.tensor(
+            value, f"{note} edge {edge}", (oracle.recipe.rows, *spec.shape), spec.dtype, digest=value
+        )
+
+    def _backward(self, task: Backward) -> BackwardDone:
+        segment, saved = task.segment, self._table.get(task.saved)
+        assert isinstance(saved, Saved)
+        oracle = saved.oracle
+        network, kernels = oracle.network, oracle.kernels
+        states = self._states(task.states, oracle)
+        if (saved.step, saved.microbatch, saved.segment.vnodes) != (task.step, task.microbatch, segment.vnodes):
+            raise Violation(
+                "VersionRule", f"backward {task.step}/{task.microbatch} uses what {saved.step}/{saved.microbatch} kept"
+            )
+        self._check_versions(oracle, states, task.step, f"backward of {segment.vnodes}")
+        gradients = {e: self._table.get(t.handle) for e, t in zip(segment.grads_in, task.grads, strict=True)}
+        for vnode in reversed(segment.vnodes):
+            info = network.vnodes[vnode]
+            incoming = kernels.incoming(info, gradients)
+            if incoming is None:
+                continue
+            read, kept = saved.nodes[vnode]
+            for slot, edge in enumerate(info.in_edges):
+                if edge is not None and edge in network.gradient_edges:
+                    gradients[edge] = kernels.input_gradient(info, read, kept, incoming, slot)
+            for holder in kernels.holders(info):
+                value = kernels.weight_gradient(info, read, kept, incoming)
+                self._add(states[holder], vnode, task.step, task.microbatch, value)
+        self._table.release(task.saved)
+        grads = tuple(self._edge_tensor(oracle, e, gradients[e], "gradient") for e in segment.grads_out)
+        return BackwardDone(grads=grads, seconds=0.0, measures=_measures(task.measured))
+
+    @staticmethod
+    def _add(state: State, use: VNodeId, step: int, microbatch: int, value: Digest) -> None:
+        if microbatch == 0:
+            state.sums[use] = (step, [value])
+            return
+        summed_step, parts = state.sums.get(use, (0, []))
+        if summed_step != step or len(parts) != microbatch:
+            raise Violation(
+                "UpdateOnce",
+                f"{state.vnode}: gradient of use {use} {step}/{microbatch} follows {len(parts)} of step {summed_step}",
+            )
+        parts.append(value)
+
+    @staticmethod
+    def _gradient(state: State, step: int) -> Digest:
+        assert state.oracle is not None
+        kernels, recipe = state.oracle.kernels, state.oracle.recipe
+        sums: dict[VNodeId, list[Digest]] = {}
+        for use in kernels.uses.get(state.vnode, ()):
+            summed_step, parts = state.sums.get(use, (0, []))
+            if summed_step != step or len(parts) != recipe.microbatches:
+                raise Violation(
+                    "UpdateOnce",
+                    f"{state.vnode}: step {step} is summed from {len(parts)} microbatches of step {summed_step} at use {use}",
+                )
+            sums[use] = parts
+        if not sums:
+            raise Violation("UpdateOnce", f"{state.vnode} has no gradient and is never updated")
+        return kernels.gradient(state.vnode, sums)
+
+    def _summarize(self, task: Summarize) -> Summarized:
+        summaries = []
+        for vnode, state in self._states(task.states).items():
+            assert state.oracle is not None
+            square = state.oracle.kernels.grad_square(self._gradient(state, task.step))
+            summaries.append((vnode, square, math.isfinite(square)))
+        return Summarized(summaries=tuple(summaries))
+
+    def _update(self, task: Update) -> UpdateDone:
+        not_finite, oracle = [], self._oracle_by(task.recipe)
+        open_reads = {h for v in self._table.values() if isinstance(v, Saved) for h in v.reads}
+        for vnode, handle in task.states:
+            if handle in open_reads:
+                raise Violation("VersionRule", f"update {task.step} of {vnode} while a backward that reads it is open")
+        for vnode, state in self._states(task.states, oracle).items():
+            if state.version != task.step - 1:
+                raise Violation("UpdateOnce", f"{vnode} at version {state.version} is given update {task.step}")
+            gradient = self._gradient(state, task.step)
+            scale = task.grad_scale
+            if oracle.recipe.clips_vnode:
+                scale *= grad_scale([oracle.kernels.grad_square(gradient)], oracle.recipe.clip_norm)
+            state.earlier = state.earlier and state.weights
+            state.weights = oracle.kernels.next_weights(state.weights, task.step, gradient, scale)
+            state.version = task.step
+            state.sums.clear()
+            self._check_weights(state, f"Update with scale {task.grad_scale!r}")
+            if self._not_finite == (vnode, task.step) or NAN in state.weights:
+                not_finite.append(vnode)
+        hashes = tuple(
+            (vnode, state_sha256(state)) for vnode, state in self._states(task.states).items() if task.hashes
+        )
+        return UpdateDone(not_finite=tuple(not_finite), seconds=0.0, hashes=hashes)
+
+    def _snapshot(self, task: Snapshot) -> SnapshotDone:
+        copies = []
+        for vnode, state in self._states(task.states).items():
+            assert state.oracle is not None
+            copy = replace(state, sums={})
+            size = state.oracle.network.vnodes[vnode].parameter_bytes
+            copies.append((vnode, self._table.put(copy, f"copy {vnode} {state.version}", size)))
+        return SnapshotDone(copies=tuple(copies))
+
+
+def state_sha256(state: State) -> Sha256:
+    """Of its object."""
+    return Sha256(hashlib.sha256(state.to_bytes()).hexdigest())
+
+
+def _measures(tensors: tuple[TensorRef, ...]) -> tuple[Measure, ...]:
+    """Digests have no size."""
+    return tuple(Measure(norm=1.0) for _ in tensors)

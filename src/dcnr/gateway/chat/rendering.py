@@ -1,0 +1,129 @@
+"""A program that runs chat templates, because those of a stranger may compute for ever or fill the memory.
+
+``python -m dcnr.gateway.chat.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with ``template`` and
+``variables``, each line of the output one with ``text``, or with ``error``: a sentence about the template or the conversation. The
+system ends the process when it has computed for CPU_S, without an answer.
+
+The environment is that of ``transformers``, for which templates are written.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import json
+import signal
+import sys
+from collections.abc import Iterable
+from functools import cache, lru_cache
+from typing import Any, NoReturn
+
+from jinja2 import Template, TemplateError, nodes
+from jinja2.ext import Extension, loopcontrols
+from jinja2.parser import Parser
+from jinja2.sandbox import ImmutableSandboxedEnvironment
+
+_CONTINUE = "DCNR_CONTINUES_HERE "
+"""Appended to a message that is continued. Its space shows whether the template trims messages."""
+
+
+class _Generation(Extension):
+    """``{% generation %}`` marks what a model is trained on. It prints what it contains."""
+
+    tags = {"generation"}  # noqa: RUF012 - As the base declares it.
+
+    def parse(self, parser: Parser) -> list[nodes.Node]:
+        next(parser.stream)
+        return parser.parse_statements(("name:endgeneration",), drop_needle=True)
+
+
+class Refused(TemplateError):
+    """The template itself refuses the conversation."""
+
+
+def _raise(message: object) -> NoReturn:
+    raise Refused(str(message))
+
+
+def _to_json(value: Any, ensure_ascii: bool = False, **options: Any) -> str:
+    """Unlike Jinja's own, it does not escape characters for HTML."""
+    return json.dumps(value, ensure_ascii=ensure_ascii, **options)
+
+
+def _now(pattern: str) -> str:
+    return datetime.datetime.now().strftime(pattern)
+
+
+@cache
+def _environment() -> ImmutableSandboxedEnvironment:
+    environment = ImmutableSandboxedEnvironment(
+        trim_blocks=True, lstrip_blocks=True, extensions=[loopcontrols, _Generation]
+    )
+    environment.filters["tojson"] = _to_json
+    environment.globals |= {"raise_exception": _raise, "strftime_now": _now}
+    return environment
+
+
+@lru_cache(maxsize=16)
+def _compiled(template: str) -> Template:
+    return _environment().from_string(template)
+
+
+def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str]:
+    """``most``: characters of the result. With the variable ``continue_final_message``, it ends with the last message's content."""
+    try:
+        continued = variables.pop("continue_final_message", False)
+        if continued:
+            variables["messages"][-1]["content"] += _CONTINUE
+        text = _joined(_compiled(template).generate({"tools": None, "documents": None} | variables), most)
+        text.encode()  # A template can write lone surrogates, which no tokenizer reads.
+        return {"text": _before_continuation(text) if continued else text}
+    except Refused as error:
+        return {"error": str(error).encode(errors="replace").decode()}
+    except MemoryError:
+        return {"error": "the model's chat template needs too much memory"}
+    except (
+        TemplateError,
+        ArithmeticError,
+        LookupError,
+        TypeError,
+        ValueError,
+        AttributeError,
+        RecursionError,
+    ) as error:
+        return {"error": f"the model's chat template cannot be used for this conversation: {error}"}
+
+
+def _before_continuation(text: str) -> str:
+    before, found, after = text.rpartition(_CONTINUE.strip())
+    if not found:
+        raise Refused("continue_final_message: the model's chat template does not write the last message")
+    return before if after.startswith(" ") else before.rstrip()
+
+
+def _joined(pieces: Iterable[str], most: int) -> str:
+    text = ""
+    for piece in pieces:
+        text += piece
+        if len(text) > most:
+            raise ValueError(f"its result has more than {most:,} characters")
+    return text
+
+
+def main(cpu_s: float, memory_bytes: int, characters: int) -> None:
+    if sys.platform != "win32":
+        import resource
+
+        with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
+            resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+    for line in sys.stdin.buffer:
+        # Counts computing, not waiting, so a busy machine does not matter. The signal ends the process.
+        signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s)
+        answer = render(**json.loads(line), most=characters)
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        sys.stdout.buffer.write(json.dumps(answer).encode() + b"\n")
+        sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    main(float(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]))

@@ -1,0 +1,101 @@
+"""Makes prompts of conversations, with the chat template of a model, or with a plain one if it has none."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import Unavailable, UsageError
+
+PLAIN = (
+    "{% for message in messages %}"
+    "{% if message.role != 'system' %}{{ message.role | capitalize }}: {% endif %}{{ message.content }}{{ '\n\n' }}"
+    "{% endfor %}"
+    "{% if add_generation_prompt %}Assistant:{% endif %}"
+)
+"""For models without a chat template, which only continue texts."""
+PLAIN_STOPS = ("\nUser:",)
+"""Such a model would also write what the user says next."""
+
+
+class ChatTemplates:
+    """Runs templates in a child process (:mod:`~dcnr.gateway.chat.rendering`), which starts with the first one. Use it as an asynchronous context
+    manager."""
+
+    def __init__(self, limits: Limits = LIMITS) -> None:
+        self._limits = limits
+        self._process: asyncio.subprocess.Process | None = None
+        self._turn = asyncio.Lock()
+
+    async def __aenter__(self) -> ChatTemplates:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._end()
+
+    async def render(
+        self,
+        template: str,
+        messages: Sequence[Mapping[str, Any]],
+        variables: Mapping[str, Any] | None = None,
+    ) -> str:
+        """The prompt. ``variables``: what templates read besides the messages, such as ``bos_token``.
+
+        Raises :class:`UsageError` if the template refuses the conversation, is wrong, or takes too long.
+        """
+        values = {"add_generation_prompt": True, **(variables or {}), "messages": messages}
+        request = json.dumps({"template": template or PLAIN, "variables": values}).encode() + b"\n"
+        async with self._turn:
+            try:
+                async with asyncio.timeout(self._limits.request_timeout_s):
+                    answer = await self._answer(request)
+            except BaseException as error:  # The next one would get the answer to this one.
+                await self._end()
+                if isinstance(error, TimeoutError):
+                    raise Unavailable("the model's chat template was not finished in time: try again later") from error
+                raise
+        if "error" in answer:
+            raise UsageError(answer["error"], argument="")
+        return answer["text"]
+
+    async def _answer(self, request: bytes) -> dict[str, str]:
+        if self._process is None:
+            self._process = await self._start()
+        process = self._process
+        assert process.stdin is not None
+        assert process.stdout is not None
+        with contextlib.suppress(ConnectionError):
+            process.stdin.write(request)
+            await process.stdin.drain()
+        if line := await process.stdout.readline():
+            answer: dict[str, str] = json.loads(line)
+            return answer
+        code = await process.wait()
+        self._process = None
+        if code == -signal.SIGVTALRM:
+            raise UsageError(f"the model's chat template computes for more than {self._limits.template_cpu_s:g} s")
+        raise Unavailable(f"the process that runs chat templates has ended with {code}")
+
+    async def _start(self) -> asyncio.subprocess.Process:
+        limits = self._limits
+        arguments = (limits.template_cpu_s, limits.template_memory_bytes, limits.template_characters)
+        return await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "dcnr.gateway.chat.rendering", *map(str, arguments)),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            process_group=0,  # Ctrl-C is for this process.
+            limit=12 * limits.template_characters + 1000,  # JSON has up to 12 bytes for a character.
+        )
+
+    async def _end(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()

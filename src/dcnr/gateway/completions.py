@@ -1,0 +1,135 @@
+"""``/v1/completions``: texts that are continued, and with ``echo`` the logprobs of given ones, which evaluations need."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from dcnr.gateway.errors import check_length
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import Form, gateway_of, read_request, read_wanted, respond
+from dcnr.gateway.messages import fewest_tokens
+from dcnr.gateway.ports import Model, Tokenizer
+from dcnr.gateway.responses import Part
+from dcnr.gateway.tokenization import encoded, finite, read_tokens, shown
+from dcnr.protocol.inference import TokenLogprobs
+
+_MAX_TOKENS = 16
+"""That of OpenAI."""
+
+
+async def _complete(request: Request) -> Response:
+    gateway = gateway_of(request)
+    fields, model = await read_request(request)
+    prompts = await _read_prompts(fields, model, gateway.limits.http_answers)
+    echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
+    # Some clients write false for none.
+    scored = scored and fields.get("logprobs") is not False
+    wanted = read_wanted(
+        fields,
+        gateway.limits,
+        model,
+        prompts,
+        max_tokens=_MAX_TOKENS,
+        logprobs=fields.whole("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
+        prompt_logprobs=echo and scored,
+    )
+    texts = [_Completion(model.tokenizer, question.prompt, echo=echo, scored=scored) for question in wanted.questions]
+    form = Form(
+        prefix="cmpl",
+        kind="text_completion",
+        chunk_kind="text_completion",
+        choice=lambda number, part: texts[number].choice(number, part),
+        chunk=lambda number, part, first: texts[number].choice(number, part),
+    )
+    return await respond(request, wanted, form)
+
+
+async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[int, ...]]:
+    """A text, its tokens, or a list of up to ``most`` of either."""
+    given = fields.get("prompt")
+    several = given if isinstance(given, list) and given and not isinstance(given[0], int) else [given]
+    if len(several) > most:  # Before they are encoded, which takes minutes for a million.
+        raise fields.refused("prompt", f"one request has at most {most} prompts, found {len(several)}")
+    prompts = []
+    for one in several:
+        match one:
+            case str() | None:
+                text = Fields({"prompt": one}).text("prompt")
+                check_length("prompt", fewest_tokens(model, len(text)), model.context)
+                tokens = await encoded(model, text, begins=fields.flag("add_special_tokens", True))
+            case list():
+                check_length("prompt", len(one), model.context)
+                tokens = read_tokens(fields, "prompt", one, model)
+            case _:
+                raise fields.wrong("prompt", "a text, its tokens, or a list of either")
+        if not tokens:
+            if model.begin is None:
+                raise fields.refused("prompt", "this model needs at least one token to begin with")
+            tokens = (model.begin,)
+        check_length("prompt", len(tokens), model.context)  # Before the next one is tokenized.
+        prompts.append(tokens)
+    return prompts
+
+
+class _Completion:
+    """Writes one text, with its prompt before it if that was asked for."""
+
+    def __init__(self, tokenizer: Tokenizer, prompt: Sequence[int], *, echo: bool, scored: bool) -> None:
+        self._tokenizer = tokenizer
+        self._scored = scored
+        self._echoed = tokenizer.raw(prompt).decode(errors="replace") if echo else ""
+        self._start = len(self._echoed)
+        """Where the answer begins."""
+        self._waiting = list(prompt[:1]) if echo else []
+        """The first token of the prompt has no logprob."""
+        self._offset = 0
+        """Of the prompt's next token."""
+
+    def choice(self, number: int, part: Part) -> dict[str, Any]:
+        """The next part."""
+        logprobs = self._logprobs(part) if self._scored else None
+        text, self._echoed = self._echoed + part.text, ""
+        return {"index": number, "text": text, "logprobs": logprobs, "finish_reason": part.finish or None}
+
+    def _logprobs(self, part: Part) -> dict[str, Any]:
+        names: list[str] = []
+        numbers: list[float | None] = []
+        top: list[dict[str, float] | None] = []
+        offsets: list[int] = []
+        for token in self._waiting:
+            names.append(shown(self._tokenizer, token))
+            numbers.append(None)
+            top.append(None)
+            offsets.append(self._passed(token))
+        self._waiting = []
+        prompt = [(one, self._passed(one.token)) for one in part.prompt_logprobs]
+        for one, offset in (*prompt, *((scored.logprobs, self._start + scored.start) for scored in part.scored)):
+            names.append(shown(self._tokenizer, one.token))
+            numbers.append(finite(one.logprob))
+            top.append(self._top(one))
+            offsets.append(offset)
+        return {"tokens": names, "token_logprobs": numbers, "top_logprobs": top, "text_offset": offsets}
+
+    def _passed(self, token: int) -> int:
+        """Where a token of the prompt begins. Parts of a character begin where it does."""
+        offset = self._offset
+        self._offset += len(self._tokenizer.raw((token,), begins=False).decode(errors="ignore"))
+        return offset
+
+    def _top(self, one: TokenLogprobs) -> dict[str, float]:
+        """The most probable tokens, with the chosen one, whose number is exactly that of ``token_logprobs``: lm-eval compares them. Of tokens
+        that look the same, the more probable one counts."""
+        found = {shown(self._tokenizer, one.token): finite(one.logprob)}
+        for token, logprob in zip(one.top_tokens, one.top_logprobs, strict=True):
+            if token != one.token:
+                name = shown(self._tokenizer, token)
+                found[name] = max(finite(logprob), found.get(name, finite(logprob)))
+        return found
+
+
+ROUTES = (Route("/v1/completions", _complete, methods=["POST"]),)

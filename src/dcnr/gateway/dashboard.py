@@ -1,0 +1,115 @@
+"""A page: its files, and its state as server-sent events. The first event has the state, and each later one a JSON merge patch (RFC 7386)."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from dcnr.config import Limits
+from dcnr.errors import NoCapacity
+from dcnr.gateway.ports import Live, Watched
+
+PUBLIC = "public"
+"""The name of routes that need no key."""
+STATIC = Path(__file__).with_name("static")
+_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_HEADERS = {
+    # Even if a text of a user were taken for markup, it could run nothing, and reach no other host.
+    "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-cache",
+}
+
+
+def routes(live: Live, first: str, limits: Limits) -> list[Route]:
+    """``first``: the file that ``/`` means."""
+    viewers: Counter[bool] = Counter()
+
+    async def state(request: Request) -> Response:
+        async with aclosing(live.states(keyed=request.state.keyed)) as states:
+            return JSONResponse(await anext(states, {}))
+
+    async def patches(keyed: bool) -> AsyncIterator[str]:
+        """A viewer that reads slowly gets fewer of them, so nothing piles up."""
+        known: Mapping[str, Any] = {}
+        async with aclosing(live.states(keyed=keyed)) as states:
+            async for new in states:
+                yield f"data: {json.dumps(patch(known, new), separators=(',', ':'))}\n\n"
+                known = new
+
+    class ViewerStream(StreamingResponse):
+        """Checks and takes a viewer's slot in one step, so the limit also holds for requests that arrive together."""
+
+        async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+            keyed = scope["state"]["keyed"]
+            if viewers[keyed] >= limits.page_viewers:
+                raise NoCapacity(f"{limits.page_viewers} pages are open already: try again later")
+            viewers[keyed] += 1
+            try:
+                await super().__call__(scope, receive, send)
+            finally:
+                viewers[keyed] -= 1
+
+    async def events(request: Request) -> Response:
+        headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+        return ViewerStream(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
+
+    files = (path for path in STATIC.rglob("*") if path.suffix in _TYPES and path.suffix != ".html")
+    return [
+        _file("/", STATIC / first),
+        *(_file(f"/static/{path.relative_to(STATIC).as_posix()}", path) for path in files),
+        Route("/api/v1/state", state, name=PUBLIC),
+        Route("/api/v1/events", events, name=PUBLIC),
+    ]
+
+
+def details(watched: Watched) -> list[Route]:
+    """What a page asks for when a view is opened."""
+
+    async def model(request: Request) -> Response:
+        return JSONResponse(await watched.model(request.path_params["session"]))
+
+    async def datasets(request: Request) -> Response:
+        return JSONResponse(await watched.datasets())
+
+    async def samples(request: Request) -> Response:
+        return JSONResponse(await watched.samples(request.path_params["dataset"]))
+
+    return [
+        Route("/api/v1/sessions/{session}/model", model),
+        Route("/api/v1/datasets", datasets),
+        Route("/api/v1/datasets/{dataset}/samples", samples),
+    ]
+
+
+def _file(address: str, path: Path) -> Route:
+    content = path.read_bytes()
+    headers = _HEADERS | {"ETag": f'"{hashlib.sha256(content).hexdigest()[:32]}"'}
+
+    async def send(request: Request) -> Response:
+        if request.headers.get("if-none-match") == headers["ETag"]:
+            return Response(status_code=304, headers=headers)
+        return Response(content, media_type=_TYPES[path.suffix], headers=headers)
+
+    return Route(address, send, name=PUBLIC)
+
+
+def patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
+    """What makes ``new`` of ``old``: mappings are merged, ``None`` deletes, and everything else replaces."""
+    found: dict[str, Any] = {key: None for key in old if key not in new}
+    for key, value in new.items():
+        before = old.get(key)
+        if before is not value and before != value:
+            found[key] = patch(before, value) if isinstance(before, Mapping) and isinstance(value, Mapping) else value
+    return found

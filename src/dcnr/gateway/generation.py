@@ -1,0 +1,323 @@
+"""What chats and completions have in common: the settings of a request, and the ways in which answers are sent."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.types import Receive, Scope, Send
+
+from dcnr.config import Limits
+from dcnr.errors import DCNRError, UsageError
+from dcnr.gateway.errors import TOO_LONG, described
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.monitoring import Metrics
+from dcnr.gateway.ports import Model, Network, Prompt
+from dcnr.gateway.responses import Part, Question, answer, together
+from dcnr.gateway.unsupported import refuse_unsupported
+from dcnr.inference.detokenizer import begins_text
+from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.protocol.inference import RANGES, Sampling
+from dcnr.session.release import CURRENT
+
+_SEED_MOST = 2**63 - 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Gateway:
+    """What all endpoints use: ``request.app.state.gateway``."""
+
+    network: Network
+    limits: Limits
+    metrics: Metrics
+
+
+def gateway_of(request: Request) -> Gateway:
+    found: Gateway = request.app.state.gateway
+    return found
+
+
+async def read_request(request: Request) -> tuple[Fields, Model]:
+    """The fields of a request, and its model. Raises :class:`UsageError` and the errors of :meth:`Network.model`."""
+    fields = Fields.of(await request.body())
+    refuse_unsupported(fields)
+    return fields, await gateway_of(request).network.model(model_name(fields))
+
+
+def model_name(fields: Fields) -> str:
+    return fields.text("model") or CURRENT
+
+
+# --- reading ------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wanted:
+    """A request for answers."""
+
+    name: str
+    """Of the model, as it was given."""
+    model: Model
+    prompts: Sequence[tuple[int, ...]]
+    questions: Sequence[Question]
+    """As many for each prompt, in their order."""
+    stream: bool
+    include_usage: bool
+    """At the end of a stream. A complete answer always has it."""
+    continuous_usage: bool
+    """Also in each event before."""
+
+
+def read_wanted(
+    fields: Fields,
+    limits: Limits,
+    model: Model,
+    prompts: Sequence[tuple[int, ...]],
+    *,
+    max_tokens: int | None,
+    chat: Prompt | None = None,
+    logprobs: int = -1,
+    prompt_logprobs: bool = False,
+) -> Wanted:
+    """``max_tokens``: if the request does not say it; ``None`` = as many as there is room for. ``chat``: the only prompt, if it is that of a conversation.
+
+    Raises :class:`UsageError`."""
+    count = fields.whole("n", 1, 1, limits.http_answers)
+    if fields.whole("best_of", count, 1, limits.http_answers) != count:
+        raise fields.refused("best_of", "this gateway returns all answers. Use n")
+    if count * len(prompts) > limits.http_answers:
+        raise UsageError(
+            f"{len(prompts)} prompts with {count} answers each: one request has at most {limits.http_answers} answers"
+        )
+    sampling, seed = _read_sampling(fields, model.generation)
+    stops = (*_read_stop(fields, limits), *(chat.stop if chat else ()))
+    stop_tokens = _read_stop_tokens(fields, limits, model)
+    questions = [
+        Question(
+            prompt=prompt,
+            max_tokens=(length := _read_length(fields, limits, model, prompt, max_tokens)),
+            sampling=sampling,
+            # Each answer to a prompt is another one, but the first does not depend on how many were asked for.
+            seed=None if seed is None else (seed + number) & _SEED_MOST,
+            stop=stops,
+            logprobs=logprobs,
+            prompt_logprobs=prompt_logprobs,
+            begins=not chat.continued if chat else begins_text(model.tokenizer, prompt),
+            min_tokens=fields.whole("min_tokens", 0, 0, length),
+            include_stop=fields.flag("include_stop_str_in_output"),
+            skip_special=fields.flag("skip_special_tokens", True),
+            ignore_eos=fields.flag("ignore_eos"),
+            stop_tokens=stop_tokens,
+        )
+        for prompt in prompts
+        for number in range(count)
+    ]
+    return Wanted(
+        name=model_name(fields),
+        model=model,
+        prompts=prompts,
+        questions=questions,
+        stream=fields.flag("stream"),
+        include_usage=fields.fields("stream_options").flag("include_usage"),
+        continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
+    )
+
+
+def _read_length(fields: Fields, limits: Limits, model: Model, prompt: Sequence[int], default: int | None) -> int:
+    name = "max_completion_tokens" if fields.get("max_completion_tokens") is not None else "max_tokens"
+    room = model.context - len(prompt)
+    if fields.get(name) is None and default is None:
+        length = max(1, min(limits.answer_tokens, room))
+    else:
+        length = fields.whole(name, default or 0, 0, limits.whole_number)
+    if length > room:
+        raise UsageError(
+            f"{TOO_LONG} {model.context} tokens. However, you requested {len(prompt) + length} tokens ({len(prompt)} in the prompt, "
+            f"{length} for the answer). Shorten the prompt or the answer",
+            argument=name,
+        )
+    return length
+
+
+def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampling, int | None]:
+    own = own_sampling(generation)
+    sampling = Sampling(
+        temperature=fields.number("temperature", own.temperature, *RANGES["temperature"]),
+        top_p=fields.number("top_p", own.top_p, *RANGES["top_p"]),
+        min_p=fields.number("min_p", own.min_p, *RANGES["min_p"]),
+        # Some clients write -1 for all tokens.
+        top_k=max(0, fields.whole("top_k", own.top_k, -1, int(RANGES["top_k"].most))),
+        repetition_penalty=fields.number("repetition_penalty", own.repetition_penalty, *RANGES["repetition_penalty"]),
+        # OpenAI's API has this range.
+        presence_penalty=fields.number("presence_penalty", 0.0, -2.0, 2.0),
+        frequency_penalty=fields.number("frequency_penalty", 0.0, -2.0, 2.0),
+    )
+    seed = None if fields.get("seed") is None else fields.whole("seed", 0, -_SEED_MOST - 1, _SEED_MOST) & _SEED_MOST
+    return sampling, seed
+
+
+def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
+    """A text or a list of texts. Some clients fill lists with empty texts, which would end every answer at once."""
+    given = fields.get("stop")
+    texts = [given] if isinstance(given, str) else given or []
+    if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
+        raise fields.wrong("stop", "a text or a list of texts")
+    if len(texts) > limits.http_stop_texts or any(len(text) > limits.http_stop_characters for text in texts):
+        raise fields.refused(
+            "stop", f"at most {limits.http_stop_texts} texts of {limits.http_stop_characters} characters are possible"
+        )
+    return tuple(text for text in texts if text)
+
+
+def _read_stop_tokens(fields: Fields, limits: Limits, model: Model) -> tuple[int, ...]:
+    given, vocab = fields.get("stop_token_ids") or [], model.tokenizer.vocab
+    most = limits.answer_stops - len(model.ends)
+    if (
+        not isinstance(given, list)
+        or len(given) > most
+        or not all(type(token) is int and 0 <= token < vocab for token in given)
+    ):
+        raise fields.wrong("stop_token_ids", f"a list of up to {most} token ids below {vocab}")
+    return tuple(given)
+
+
+# --- answering ----------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Form:
+    """How an endpoint writes answers."""
+
+    prefix: str
+    """Of ids."""
+    kind: str
+    """The ``object`` of a complete answer."""
+    chunk_kind: str
+    """The same of a part in a stream."""
+    choice: Callable[[int, Part], dict[str, Any]]
+    """A complete answer with its number."""
+    chunk: Callable[[int, Part, bool], dict[str, Any]]
+    """A part of one, and whether it is the first."""
+
+
+async def respond(request: Request, wanted: Wanted, form: Form) -> Response:
+    """Ask for all answers. Raises the errors of :meth:`Model.answer`."""
+    reply = _Reply(gateway_of(request), wanted, form)
+    return EventStream(reply.events()) if wanted.stream else JSONResponse(await reply.whole())
+
+
+class _Reply:
+    def __init__(self, gateway: Gateway, wanted: Wanted, form: Form) -> None:
+        self._gateway = gateway
+        self._wanted = wanted
+        self._form = form
+        self._began = time.monotonic()
+        self._tokens = 0
+        self._cached = 0
+        self._fingerprint: str | None = None
+        self._strangers: frozenset[str] = frozenset()
+        self._head = {
+            "id": f"{form.prefix}-{secrets.token_hex(12)}",
+            "created": int(time.time()),
+            "model": wanted.name,
+        }
+
+    async def whole(self) -> dict[str, Any]:
+        answers = [Part()] * len(self._wanted.questions)
+        async with aclosing(self._parts()) as parts:
+            async for number, part in parts:
+                answers[number] = answers[number].then(part)
+        choices = [self._form.choice(number, part) for number, part in enumerate(answers)]
+        return self._object(self._form.kind, choices) | {"usage": self._usage()}
+
+    async def events(self) -> AsyncGenerator[bytes]:
+        """Server-sent events. The first one comes with the first token or after a silence, so an error before that has its own status."""
+        sent, begun = False, set[int]()
+        try:
+            async with aclosing(self._parts()) as parts:
+                async for number, part in parts:
+                    if part.visible:
+                        choice = self._form.chunk(number, part, number not in begun)
+                        begun.add(number)
+                        sent = True
+                        yield self._event([choice], self._usage() if self._wanted.continuous_usage else None)
+                    elif not part.tokens:
+                        sent = True
+                        yield b": waiting\n\n"
+        except DCNRError as error:
+            if not sent:
+                raise
+            yield _event(described(error)[1])
+        else:
+            if self._wanted.include_usage:
+                yield self._event([], self._usage())
+        yield b"data: [DONE]\n\n"
+
+    async def _parts(self) -> AsyncGenerator[tuple[int, Part]]:
+        """Those of all answers, counted."""
+        metrics, wanted = self._gateway.metrics, self._wanted
+        metrics.prompt_tokens.inc(sum(map(len, wanted.prompts)))
+        answers = [answer(wanted.model, question) for question in wanted.questions]
+        async with aclosing(together(answers, self._gateway.limits.http_silence_s)) as parts:
+            async for number, part in parts:
+                if part.tokens and not self._tokens:
+                    metrics.first_token_s.observe(time.monotonic() - self._began)
+                self._tokens += part.tokens
+                metrics.answer_tokens.inc(part.tokens)
+                self._cached += part.cached
+                metrics.cached_tokens.inc(part.cached)
+                self._fingerprint = part.fingerprint or self._fingerprint
+                self._strangers |= part.strangers
+                yield number, part
+
+    def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
+        found = {**self._head, "object": kind, "system_fingerprint": self._fingerprint, "choices": choices}
+        return found | ({"uncertified": sorted(self._strangers)} if self._strangers else {})
+
+    def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None = None) -> bytes:
+        asked = {"usage": usage} if self._wanted.include_usage else {}
+        return _event(self._object(self._form.chunk_kind, choices) | asked)
+
+    def _usage(self) -> dict[str, Any]:
+        prompt = sum(map(len, self._wanted.prompts))
+        return {
+            "prompt_tokens": prompt,
+            "completion_tokens": self._tokens,
+            "total_tokens": prompt + self._tokens,
+            "prompt_tokens_details": {"cached_tokens": min(self._cached, prompt)},
+        }
+
+
+def _event(value: Mapping[str, Any]) -> bytes:
+    """ASCII only: clients split lines at U+2028 and other characters that JSON allows in strings."""
+    return f"data: {json.dumps(value, separators=(',', ':'))}\n\n".encode()
+
+
+class EventStream(Response):
+    """Sends events as they come. Closes their generator whatever happens, so that the work behind it ends."""
+
+    def __init__(self, events: AsyncGenerator[bytes]) -> None:
+        self.status_code = 200
+        self.background = None
+        self._events = events
+        # Proxies such as nginx would collect the events.
+        self.init_headers(
+            {"Content-Type": "text/event-stream; charset=utf-8", "Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
+        )
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        begun = False
+        async with aclosing(self._events) as events:
+            async for event in events:
+                if not begun:
+                    begun = True
+                    await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+                await send({"type": "http.response.body", "body": event, "more_body": True})
+        await send({"type": "http.response.body", "body": b"", "more_body": False})

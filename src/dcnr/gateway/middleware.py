@@ -1,0 +1,229 @@
+"""Decides which requests reach the endpoints: by key, host, size and number. It also ends the work for a client that has gone."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import hmac
+import ipaddress
+from collections import Counter
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from starlette.datastructures import Headers
+from starlette.middleware.cors import CORSMiddleware
+from starlette.responses import JSONResponse, Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from dcnr.config import Limits
+from dcnr.errors import NoCapacity
+from dcnr.gateway.errors import body, refusal
+from dcnr.gateway.monitoring import HEALTH, Metrics
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """Who may ask."""
+
+    keys: tuple[str, ...] = ()
+    """A request has one of them. None = no request needs a key."""
+    hosts: frozenset[str] | None = None
+    """Names of this machine that requests may use beside those of the loopback interface; ``None`` = all. Otherwise, a web page could let
+    its visitor's browser ask: under a name of its own that leads here, or as an ``Origin``."""
+    origins: frozenset[str] = frozenset()
+    """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
+
+    def allows_origin(self, origin: str) -> bool:
+        """Whether browsers let pages of this origin read responses (CORS)."""
+        return not self.origins.isdisjoint((origin, "*")) or (self.hosts is not None and self._is_here(origin))
+
+    def refusal(self, headers: Headers, *, public: bool = False) -> Response | None:
+        """Why a request with these headers is refused. ``public``: it needs no key, but must not have a wrong one."""
+        checked = self.keys and (not public or "authorization" in headers)
+        if checked and not self._has_key(headers.get("authorization", "")):
+            message = "expected an API key of this gateway: `Authorization: Bearer KEY`"
+            return JSONResponse(
+                body(message, "authentication_error", None, "invalid_api_key"), 401, {"WWW-Authenticate": "Bearer"}
+            )
+        host, origin = headers.get("host", ""), headers.get("origin")
+        if self.hosts is None:
+            return None
+        if not self._is_here(f"//{host}"):
+            message = f"Host {host!r} is not allowed. If it is this machine, start the gateway with --allow-host NAME"
+            return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
+        return None if origin is None or self.allows_origin(origin) else _origin_refusal(origin)
+
+    def _has_key(self, authorization: str) -> bool:
+        scheme, _, given = authorization.partition(" ")
+        # Hashes have the same length, and every key is compared, so the time of the answer tells nothing.
+        digest = hashlib.sha256(given.strip().encode()).digest()
+        equal = [hmac.compare_digest(digest, hashlib.sha256(key.encode()).digest()) for key in self.keys]
+        return scheme.lower() == "bearer" and any(equal)
+
+    def _is_here(self, url: str) -> bool:
+        assert self.hosts is not None
+        try:
+            name = urlsplit(url).hostname or ""
+            return name in self.hosts or name == "localhost" or ipaddress.ip_address(name).is_loopback
+        except ValueError:
+            return False
+
+
+def _origin_refusal(origin: str) -> Response:
+    message = (
+        f"Origin {origin!r} is not allowed. If its pages may call the API, start the gateway with --allow-origin ORIGIN"
+    )
+    return JSONResponse(body(message, "permission_error", None, "host_not_allowed"), 403)
+
+
+class CrossOrigin(CORSMiddleware):
+    """CORS for the origins that :class:`Access` allows. Preflight requests have no API key, so this comes before :class:`Entrance`."""
+
+    def __init__(self, app: ASGIApp, *, access: Access) -> None:
+        super().__init__(
+            app,
+            allow_methods=("GET", "POST"),
+            allow_headers=("*",),
+            allow_private_network=True,
+            expose_headers=("Retry-After",),
+        )
+        self._access = access
+
+    def is_allowed_origin(self, origin: str) -> bool:
+        return self._access.allows_origin(origin)
+
+    def preflight_response(self, request_headers: Headers) -> Response:
+        origin = request_headers["origin"]
+        return (
+            super().preflight_response(request_headers) if self.is_allowed_origin(origin) else _origin_refusal(origin)
+        )
+
+
+class Entrance:
+    """Reads the body of a request, and gives it to the application."""
+
+    def __init__(
+        self, app: ASGIApp, *, access: Access, limits: Limits, metrics: Metrics, public: frozenset[str]
+    ) -> None:
+        """``public``: paths that need no key. ``request.state.keyed`` tells them whether everything may be shown."""
+        self._app = app
+        self._public = public
+        self._access = access
+        self._limits = limits
+        self._metrics = metrics
+        self._open: Counter[bool] = Counter()
+        """Open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http" or scope["path"] == HEALTH:
+            await self._app(scope, receive, send)
+            return
+        response = _Sending(send, self._limits.client_patience_s)
+        headers = Headers(scope=scope)
+        refused = self._access.refusal(headers, public=scope["path"] in self._public)
+        keyed = refused is None and (not self._access.keys or "authorization" in headers)
+        self._open[keyed] += 1
+        self._metrics.open.inc()
+        try:
+            refused = refused or self._too_much(headers, keyed)
+            if refused is None:
+                scope["state"] = {"keyed": keyed}
+                # Otherwise visitors could fill all places with bodies that never arrive.
+                given = await self._read(receive) if keyed else b""
+                if given is None:
+                    return
+                if isinstance(given, bytes):
+                    await self._answer(scope, given, receive, response)
+                    return
+                refused = given
+            await refused(scope, receive, response)
+        finally:
+            self._open[keyed] -= 1
+            self._metrics.open.dec()
+            self._metrics.requests.labels(
+                path=self._metrics.known(scope["path"]), status=response.status or "gone"
+            ).inc()
+
+    def _too_much(self, headers: Headers, keyed: bool) -> Response | None:
+        most = self._limits.http_requests if keyed else self._limits.http_visitor_requests
+        if self._open[keyed] > most:
+            return refusal(NoCapacity(f"{most} requests are open already: try again later"))
+        length = headers.get("content-length", "0")
+        return self._too_large() if length.isdecimal() and int(length) > self._limits.http_body_bytes else None
+
+    def _too_large(self) -> Response:
+        message = f"the body has more than {self._limits.http_body_bytes:,} bytes"
+        return JSONResponse(body(message, "invalid_request_error"), 413)
+
+    async def _read(self, receive: Receive) -> bytes | Response | None:
+        """The body, a refusal, or ``None`` if the client has gone."""
+        parts = bytearray()
+        try:
+            async with asyncio.timeout(self._limits.request_timeout_s):
+                while True:
+                    message = await receive()
+                    if message["type"] == "http.disconnect":
+                        return None
+                    parts += message.get("body", b"")
+                    if len(parts) > self._limits.http_body_bytes:
+                        return self._too_large()
+                    if not message.get("more_body", False):
+                        return bytes(parts)
+        except TimeoutError:
+            why = f"the body did not arrive within {self._limits.request_timeout_s:g} s"
+            return JSONResponse(body(why, "invalid_request_error"), 408)
+
+    async def _answer(self, scope: Scope, given: bytes, receive: Receive, response: _Sending) -> None:
+        """Let the application answer for as long as the client is there."""
+        bodies = [given]
+
+        async def again() -> Message:
+            if not bodies:
+                await asyncio.Event().wait()
+            return {"type": "http.request", "body": bodies.pop()}
+
+        work = asyncio.ensure_future(self._app(scope, again, response))
+        gone = asyncio.create_task(_gone(receive))
+        try:
+            await asyncio.wait({work, gone}, return_when=asyncio.FIRST_COMPLETED)
+            if response.complete:  # The server reports this as an end, too.
+                await asyncio.wait({work})
+        finally:
+            for task in (work, gone):
+                task.cancel()
+            await asyncio.wait({work, gone})
+        if not work.cancelled():
+            with contextlib.suppress(_Stalled):
+                work.result()
+
+
+async def _gone(receive: Receive) -> None:
+    """Wait until the client has gone."""
+    while (await receive())["type"] != "http.disconnect":
+        pass
+
+
+class _Stalled(Exception):
+    """The client is there, but reads nothing."""
+
+
+class _Sending:
+    """Passes a response on, and remembers how far it is. Each part has ``patience_s``."""
+
+    def __init__(self, send: Send, patience_s: float) -> None:
+        self._send, self._patience_s = send, patience_s
+        self.status = 0
+        """0 = the client had gone before there was one."""
+        self.complete = False
+
+    async def __call__(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self.status = message["status"]
+        else:
+            self.complete = not message.get("more_body", False)
+        try:
+            async with asyncio.timeout(self._patience_s):
+                await self._send(message)
+        except TimeoutError as error:
+            raise _Stalled from error

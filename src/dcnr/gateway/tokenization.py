@@ -1,0 +1,94 @@
+"""``/tokenize``, ``/detokenize`` and ``/tokenizer_info``, with which programs such as lm-eval need no tokenizer of their own. The names and
+fields are those of vLLM.
+
+It also has what other endpoints need to show tokens and to read prompts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from dcnr.gateway.fields import Fields
+from dcnr.gateway.generation import gateway_of, read_request
+from dcnr.gateway.messages import read_conversation
+from dcnr.gateway.ports import Model, Tokenizer
+from dcnr.session.release import CURRENT
+
+_LEAST_LOGPROB = -9999.0
+"""That of impossible tokens."""
+
+
+def shown(tokenizer: Tokenizer, token: int) -> str:
+    """A token as text. One with a part of a character has OpenAI's form ``bytes:\\xe2\\x82``, so different tokens look different."""
+    data = tokenizer.raw((token,), begins=False)
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return "bytes:" + "".join(f"\\x{byte:02x}" for byte in data)
+
+
+def finite(logprob: float) -> float:
+    """JSON has no infinities."""
+    return logprob if logprob > _LEAST_LOGPROB else _LEAST_LOGPROB
+
+
+async def encoded(model: Model, text: str, *, begins: bool) -> tuple[int, ...]:
+    return await model.tokenizer.tokenize(text, begins=begins)
+
+
+def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: Model) -> tuple[int, ...]:
+    """Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
+    if not all(type(token) is int for token in given):
+        raise fields.wrong(name, "tokens as whole numbers")
+    model.tokenizer.raw(given)
+    return tuple(given)
+
+
+async def _tokenize(request: Request) -> Response:
+    fields, model = await read_request(request)
+    if fields.get("messages") is not None:
+        tokens = (await read_conversation(fields, model, any_length=True)).tokens
+    else:
+        tokens = await encoded(model, fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
+    names = None
+    if fields.flag("return_token_strs"):
+        names = await asyncio.to_thread(lambda: [shown(model.tokenizer, token) for token in tokens])
+    return JSONResponse({"count": len(tokens), "max_model_len": model.context, "tokens": tokens, "token_strs": names})
+
+
+async def _detokenize(request: Request) -> Response:
+    fields, model = await read_request(request)
+    given = fields.get("tokens")
+    if not isinstance(given, list):
+        raise fields.wrong("tokens", "a list of tokens")
+    text = model.tokenizer.raw(read_tokens(fields, "tokens", given, model)).decode(errors="replace")
+    return JSONResponse({"prompt": text})
+
+
+async def _tokenizer_info(request: Request) -> Response:
+    model = await gateway_of(request).network.model(request.query_params.get("model", CURRENT))
+    names = model.tokenizer.special
+    return JSONResponse(
+        {
+            "tokenizer_class": "PreTrainedTokenizerFast",
+            "bos_token": None if model.begin is None else names.get(model.begin),
+            "eos_token": next((names[token] for token in model.ends if token in names), None),
+            "pad_token": None,
+            **model.named,
+            "chat_template": model.chat_template or None,
+            "model_max_length": model.context,
+        }
+    )
+
+
+ROUTES = (
+    Route("/tokenize", _tokenize, methods=["POST"]),
+    Route("/detokenize", _detokenize, methods=["POST"]),
+    Route("/tokenizer_info", _tokenizer_info),
+)

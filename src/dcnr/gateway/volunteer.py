@@ -1,0 +1,48 @@
+"""The page of a volunteer's own machine. Only that machine reaches it."""
+
+from __future__ import annotations
+
+import json
+from typing import Protocol
+
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from dcnr.config import LIMITS
+from dcnr.errors import Refused, UsageError
+from dcnr.gateway import dashboard
+from dcnr.gateway.application import behind_entrance
+from dcnr.gateway.middleware import Access
+from dcnr.gateway.ports import Live
+
+
+class Machine(Live, Protocol):
+    """Both may raise :class:`~dcnr.errors.DCNRError`."""
+
+    async def pause(self, on: bool) -> None: ...
+
+    def offer(self, memory_bytes: int, threads: int) -> None: ...
+
+
+def application(machine: Machine) -> Starlette:
+    async def change(request: Request) -> Response:
+        # Pages of other servers on this machine can send forms here, but no JSON.
+        if request.headers.get("content-type", "").partition(";")[0] != "application/json":
+            raise Refused("expected Content-Type: application/json")
+        try:
+            wanted = json.loads(await request.body())
+        except (ValueError, RecursionError):
+            wanted = None
+        match wanted:
+            case {"paused": bool(on)}:
+                await machine.pause(on)
+            case {"memory_bytes": int(memory_bytes), "threads": int(threads)}:
+                machine.offer(int(memory_bytes), int(threads))
+            case _:
+                raise UsageError('expected {"paused": true or false}, or {"memory_bytes": N, "threads": N}')
+        return JSONResponse({})
+
+    routes = [*dashboard.routes(machine, "volunteer.html", LIMITS), Route("/api/v1/settings", change, methods=["POST"])]
+    return behind_entrance(routes, Access(hosts=frozenset()), LIMITS)[0]

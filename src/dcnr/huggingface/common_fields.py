@@ -1,0 +1,84 @@
+"""Fields of ``config.json`` that belong to no family.
+
+``transformers`` reads some fields in the code that all models share (attention masks, KV cache, rotary embeddings, loading), so they
+change the result of any model that has them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from dcnr.huggingface.fields import refusal
+from dcnr.huggingface.small_files import GENERATION_FIELDS
+from dcnr.huggingface.weight_files import INDEX, WEIGHTS
+
+_UNSET: tuple[Any, ...] = (None, False, {}, [])
+_RESTRICTED: Mapping[str, tuple[tuple[Any, ...], str]] = {
+    "quantization_config": (_UNSET, "weights that are not quantized"),
+    "is_causal": ((True,), "true, because bidirectional attention is not supported"),
+    "is_encoder_decoder": (_UNSET, "false, because only decoders are supported"),
+    "partial_rotary_factor": ((None, 1), "1, because rotary embeddings cover the whole head"),
+    "per_layer_config": (_UNSET, "null, because fields that differ between layers are not supported"),
+    "kv_sharing_modes": (_UNSET, "null, because layers cannot share a KV cache"),
+    "configuration_files": (_UNSET, "no such field, because other configuration files are not read"),
+    "transformers_weights": ((None, WEIGHTS, INDEX), f"{WEIGHTS} or {INDEX}"),
+}
+"""Per field, the supported values and their description in a refusal."""
+_CACHE_WINDOWS = ("sliding_window", "attention_chunk_size")
+"""``transformers`` cuts the KV cache to this many positions, also in a family whose attention has no window."""
+DROPOUT = frozenset(
+    ["attention_dropout", "attn_pdrop", "embd_pdrop", "embedding_dropout", "resid_pdrop", "residual_dropout"]
+)
+"""The dropout rates of all supported families."""
+_HARMLESS = frozenset(
+    [
+        "_attn_implementation_autoset",
+        "_name_or_path",
+        "_sliding_window_pattern",
+        "architectures",
+        "cache_implementation",
+        "dtype",
+        "id2label",
+        "initializer_range",
+        "is_llama_config",
+        "label2id",
+        "model_type",
+        "n_ctx",
+        "pretraining_tp",
+        "reorder_and_upcast_attn",
+        "rope_interleaved",
+        "summary_activation",
+        "summary_first_dropout",
+        "summary_proj_to_labels",
+        "summary_type",
+        "summary_use_proj",
+        "task_specific_params",
+        "torch_dtype",
+        "transformers.js_config",
+        "transformers_version",
+        "use_cache",
+    ]
+)
+"""Fields of published models that do not change the logits in ``transformers``, except for rounding."""
+
+
+def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> None:
+    """Raises :class:`~dcnr.errors.InvalidNetwork` for a value that is not supported. ``known``: the fields of the model's family."""
+    for name, (supported, expected) in _RESTRICTED.items():
+        if name in values and values[name] not in supported:
+            raise refusal(name, values[name], expected)
+    for name in _CACHE_WINDOWS:
+        window = values.get(name)
+        if name not in known and isinstance(window, int | float) and 0 < window < context:
+            raise refusal(
+                name,
+                window,
+                f"null or at least the context of {context}, because this family's attention has no such window",
+            )
+
+
+def unknown_fields(values: Mapping[str, Any], known: Collection[str]) -> tuple[str, ...]:
+    """The fields that have a value and whose effect is not known. ``known``: the fields of the model's family."""
+    understood = {*known, *_RESTRICTED, *_CACHE_WINDOWS, *DROPOUT, *_HARMLESS, *GENERATION_FIELDS}
+    return tuple(name for name, value in values.items() if value is not None and name not in understood)

@@ -1,0 +1,178 @@
+"""Writes models as folders that ``transformers`` loads."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, fields, is_dataclass, replace
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dcnr.errors import InvalidNetwork, UsageError
+from dcnr.huggingface.decoder import Decoder, build
+from dcnr.huggingface.families import FAMILIES, HEAD, Family, Tensor, tensors
+from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.recognition import described, matched
+from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
+from dcnr.huggingface.tokenizer_files import exported, keeps_tokens
+from dcnr.huggingface.weight_files import DTYPES, INDEX, SHARD_BYTES, WEIGHTS, Array, Writer
+from dcnr.ids import VNodeId
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.network import Network
+from dcnr.runtime.tensors import widened
+from dcnr.session import release
+
+_BIASES = ("qkv_bias", "out_bias", "feed_forward_bias")
+_TORCH_DTYPES = {"F32": "float32", "F16": "float16", "BF16": "bfloat16"}
+
+
+def write_pretrained(
+    folder: Path,
+    definition: Definition,
+    weights: Callable[[VNodeId], Mapping[str, Array]],
+    *,
+    tokenizer: bytes = b"",
+    chat_template: str = "",
+    generation: Mapping[str, Any] | None = None,
+    licence: str = "",
+    shard_bytes: int = SHARD_BYTES,
+) -> str:
+    """Write a model with its weights, tokenizer and defaults into ``folder``, which is created.
+
+    ``weights`` gives the parameters of a VNode by name; it is called once for each VNode that has any. Arrays of dtype ``uint16``
+    have the bits of bfloat16 numbers. ``generation`` has the names of ``generation_config.json``. Returns the dtype of most weights.
+
+    Raises :class:`~dcnr.errors.InvalidNetwork` with the reason if the model belongs to none of the families,
+    :class:`~dcnr.errors.UsageError` if the folder has a model already, and ``OSError`` if it cannot be written.
+    """
+    network = analyse(definition)
+    chosen = _chosen(network, tokenizer)
+    for name in (CONFIG, WEIGHTS, INDEX):
+        if (there := file_in(folder, name)).exists():
+            raise UsageError(f"{folder}: found {there.name}, expected a folder without a model", argument="folder")
+    folder.mkdir(parents=True, exist_ok=True)
+    family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
+    writer = Writer(folder, len(expected), shard_bytes)
+    try:
+        for vnode, parts in groupby(expected, lambda tensor: tensor.vnode):
+            parameters = weights(chosen.nodes[vnode])
+            for tensor in parts:
+                name = tensor.name if tensor.name.startswith(HEAD) else f"{family.prefix}.{tensor.name}"
+                writer.add(name, _file_tensor(tensor, parameters))
+        writer.finish()
+    except BaseException:
+        writer.discard()
+        raise
+    defaults = {name: value for name, value in (generation or {}).items() if name != release.TOKENIZER_CONFIG}
+    if tokenizer:
+        data, settings, end_tokens = exported(tokenizer, chat_template, generation or {})
+        (folder / TOKENIZER).write_bytes(data)
+        _write_json(folder / TOKENIZER_CONFIG, settings | {"model_max_length": chosen.written.positions})
+        defaults |= {"eos_token_id": end_tokens} if end_tokens else {}
+    ends = defaults.get("eos_token_id")
+    if isinstance(ends, list) and len(ends) == 1:
+        defaults["eos_token_id"] = ends[0]
+    if defaults:
+        _write_json(folder / GENERATION, defaults)
+    if licence and not file_in(folder, README).exists():  # It may be the user's own.
+        (folder / README).write_text(f"---\nlicense: {licence}\n---\n", encoding="utf-8")
+    ((largest, _),) = writer.dtype_bytes.most_common(1)
+    config = {
+        "architectures": [family.architecture],
+        "model_type": family.model_type,
+        **chosen.config,
+        # Without them, some families have defaults, and a text would end at a wrong token.
+        **{name: defaults.get(name) for name in ("bos_token_id", "eos_token_id", "pad_token_id")},
+        "torch_dtype": _TORCH_DTYPES[largest],
+    }
+    # At the end, so that nobody takes a folder for whole that is not.
+    _write_json(folder / CONFIG, config)
+    return _TORCH_DTYPES[largest]
+
+
+def _write_json(path: Path, value: Mapping[str, Any]) -> None:
+    path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
+
+
+def _file_tensor(tensor: Tensor, parameters: Mapping[str, Array]) -> Array:
+    pieces = []
+    for parameter, first, rows in tensor.parts:
+        # The family has a bias that the model lacks.
+        piece = parameters[parameter][first : first + rows] if parameter in parameters else np.zeros(rows, np.float32)
+        pieces.append(widened(piece) - np.float32(tensor.less) if tensor.less else piece)
+    if len({piece.dtype for piece in pieces}) > 1 or pieces[0].dtype not in map(np.dtype, DTYPES.values()):
+        pieces = [widened(piece) for piece in pieces]
+    whole = pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
+    return whole.T if tensor.transposed else whole
+
+
+# --- the family --------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Chosen:
+    family: Family
+    config: Mapping[str, Any]
+    written: Decoder
+    """What ``config`` describes. It may have biases that the model lacks, which are zero."""
+    nodes: Mapping[VNodeId, VNodeId]
+    """Of the model, by those of the graph that follows from ``written``."""
+
+
+def _chosen(network: Network, tokenizer: bytes) -> _Chosen:
+    """The family to which a model belongs with its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
+    found = described(network)
+    context = network.definition.inputs[0].shape[0]
+    nearest: tuple[tuple[int, int], Family, dict[str, Any], Decoder, list[str]] | None = None
+    for family in FAMILIES.values():
+        config = family.write(found)
+        try:
+            written = replace(family.read(family.fields(config)).within(context), fused=found.fused)
+            differences = list(_differences(found, written))
+        except InvalidNetwork as error:
+            written, differences = found, list(error.problems)
+        if not keeps_tokens(family.model_type, tokenizer):
+            differences.append(
+                "found another tokenizer than the one that transformers uses for all models of this family"
+            )
+        added = sum(getattr(written, bias) and not getattr(found, bias) for bias in _BIASES)
+        distance = (len(differences), added)
+        if nearest is None or distance < nearest[0]:
+            nearest = (distance, family, config, written, differences)
+    assert nearest is not None
+    _, family, config, written, differences = nearest
+    try:
+        nodes = matched(network, analyse(build(found, network.definition.name, context).definition()))
+    except InvalidNetwork as error:
+        differences = list(error.problems)
+    if differences:
+        raise InvalidNetwork(
+            [
+                f"model {network.definition.name!r} is none of {', '.join(FAMILIES)}. The nearest is {family.model_type}, and the first "
+                f"difference is: {differences[0]}"
+            ]
+        )
+    return _Chosen(family=family, config=config, written=written, nodes=nodes)
+
+
+def _differences(found: Any, expected: Any, where: str = "") -> Iterator[str]:
+    """Between two descriptions, in words."""
+    if is_dataclass(found) and is_dataclass(expected):
+        for field in fields(found):
+            if field.name not in _BIASES or getattr(found, field.name):
+                yield from _differences(getattr(found, field.name), getattr(expected, field.name), field.name)
+    elif isinstance(found, tuple) and isinstance(expected, tuple):
+        for number, (one, other) in enumerate(zip(found, expected, strict=True)):
+            for difference in _differences(one, other):
+                yield f"layer {number}: {difference}"
+                return
+    elif isinstance(found, float) and isinstance(expected, float):
+        if not math.isclose(found, expected, rel_tol=1e-6):
+            yield f"found {where} {found:g}, expected {expected:g}"
+    elif found != expected:
+        yield f"found {where} {found}, expected {expected}"

@@ -1,0 +1,169 @@
+"""Reads ``config.json``: values of its fields, checked, and rotary positions in their old and new forms.
+
+Every refusal names the field, what was found and what is supported.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from dcnr.errors import InvalidNetwork
+from dcnr.huggingface.decoder import Rope
+from dcnr.model.node_type import DIMENSION_MOST
+
+CONFIG = "config.json"
+REQUIRED = ("vocab_size", "hidden_size", "num_hidden_layers", "num_attention_heads", "intermediate_size")
+THETA = 10_000.0
+_ALIASES = ("hidden_size", "num_hidden_layers", "num_attention_heads", "max_position_embeddings")
+"""The ``attribute_map`` of ``transformers``: in a file that has both, these names override a family's own ones."""
+_SHOWN_CHARACTERS = 80
+_NUMBER_MOST = 1e300
+"""JSON has larger integers, which no floating-point number can hold."""
+
+
+def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
+    """The error for a value that is not supported."""
+    shown = json.dumps(found, ensure_ascii=False, default=str)
+    if len(shown) > _SHOWN_CHARACTERS:
+        shown = f"{shown[:_SHOWN_CHARACTERS]}..."
+    return InvalidNetwork([f"{CONFIG}: {field}: found {shown}, expected {expected}"])
+
+
+class Fields:
+    """Fields by the names that most families give them.
+
+    ``defaults`` are those of ``transformers``. A field that is neither there nor in :data:`REQUIRED` means nothing to the family and
+    is ``None``, whatever the file says.
+    """
+
+    def __init__(self, values: Mapping[str, Any], defaults: Mapping[str, Any], names: Mapping[str, str]) -> None:
+        """``names``: how this family names fields that have another name in most."""
+        self._values = values
+        self._defaults = defaults
+        self._names = names
+
+    @property
+    def known(self) -> set[str]:
+        """The names in a file that have a meaning in this family."""
+        return {name for field in (*REQUIRED, *self._defaults) for name in (field, self.name(field))}
+
+    def name(self, field: str) -> str:
+        return self._names.get(field, field)
+
+    def value(self, field: str) -> Any:
+        known = field in self._defaults
+        if not known and field not in REQUIRED:
+            return None
+        for name in (field, self.name(field)) if field in _ALIASES else (self.name(field), field):
+            if name in self._values:
+                return self._values[name]
+        if known:
+            return self._defaults[field]
+        raise InvalidNetwork([f"{CONFIG}: found no field {self.name(field)}, which this kind of model must have"])
+
+    def refuse(self, field: str, expected: str) -> InvalidNetwork:
+        return refusal(self.name(field), self.value(field), expected)
+
+    def size(self, field: str, most: int = DIMENSION_MOST) -> int:
+        found = self.value(field)
+        # Some programs write all numbers with a point.
+        whole = (isinstance(found, int) and not isinstance(found, bool)) or (
+            isinstance(found, float) and found.is_integer()
+        )
+        if not whole or not 1 <= found <= most:
+            raise self.refuse(field, f"an integer from 1 to {most}")
+        return int(found)
+
+    def optional_size(self, field: str) -> int | None:
+        return None if self.value(field) is None else self.size(field)
+
+    def number(self, field: str) -> float:
+        return positive(self.name(field), self.value(field))
+
+    def flag(self, field: str) -> bool:
+        found = self.value(field)
+        if found is not None and not isinstance(found, bool):
+            raise self.refuse(field, "true or false")
+        return bool(found)
+
+    def choice(self, field: str, choices: Mapping[str, str]) -> str:
+        """What ``choices`` has for the value, whose letter case does not matter."""
+        found = self.value(field)
+        if not isinstance(found, str) or found.strip().lower() not in choices:
+            raise self.refuse(field, one_of(choices))
+        return choices[found.strip().lower()]
+
+
+def one_of(choices: Iterable[str]) -> str:
+    *others, last = choices
+    return f"{', '.join(others)} or {last}" if others else last
+
+
+def positive(name: str, found: Any, least: float = 0.0) -> float:
+    """A number above 0 and not below ``least``."""
+    if isinstance(found, bool) or not isinstance(found, int | float) or not 0 < found < _NUMBER_MOST or found < least:
+        raise refusal(name, found, f"a number of at least {least:g}" if least else "a number above 0")
+    return float(found)
+
+
+# --- rotary positions --------------------------------------------------------------------------------------
+
+_ROPE_TYPES = ("default", "linear", "dynamic", "llama3", "yarn")
+_FIXED: Mapping[str, Mapping[str, Any]] = {
+    "llama3": {"low_freq_factor": 1, "high_freq_factor": 4},
+    "yarn": {"beta_fast": 32, "beta_slow": 1, "truncate": True, "mscale": None, "mscale_all_dim": None},
+}
+"""What can be set in ``transformers``, and has these values in all published models of the families."""
+
+
+def read_rope(name: str, given: Any, theta: float, positions: int, original_len: Any = None) -> tuple[Rope, float]:
+    """Rotary positions, and the factor by which they multiply the scores of the attention.
+
+    ``given`` is the value of the field ``name``, which may be ``None``, and ``theta`` holds unless it names another one.
+    ``original_len`` is a top-level ``original_max_position_embeddings``, which overrides the one in ``given``.
+    """
+    if given is not None and not isinstance(given, Mapping):
+        raise refusal(name, given, "a mapping")
+    # What is null has its default.
+    values = {key: value for key, value in (given or {}).items() if value is not None}
+    key = "rope_type" if "rope_type" in values else "type"
+    found = values.get(key, "default")
+    kind = found.strip().lower() if isinstance(found, str) else ""
+    if kind not in _ROPE_TYPES:
+        raise refusal(f"{name}.{key}", found, one_of(_ROPE_TYPES))
+    for field, expected in {"partial_rotary_factor": 1, **_FIXED.get(kind, {})}.items():
+        if values.get(field, expected) != expected:
+            raise refusal(f"{name}.{field}", values[field], f"{json.dumps(expected)}, as in all published models")
+    theta = positive(f"{name}.rope_theta", values.get("rope_theta", theta), least=1)
+    if kind in ("default", "dynamic"):
+        # The dynamic kind changes sequences that are longer than the model's longest one, and these are never computed here.
+        return Rope(theta=theta), 1.0
+    original = 0
+    if kind != "linear":
+        field = "original_max_position_embeddings"
+        if original_len is None:
+            field, original_len = f"{name}.{field}", values.get(field, positions)
+        original = int(positive(field, original_len, least=1))
+    factor = positive(f"{name}.factor", values.get("factor", positions / original if kind == "yarn" else None), least=1)
+    sharper = 1.0
+    if kind == "yarn":
+        # Of queries and of keys.
+        sharper = positive(f"{name}.attention_factor", values.get("attention_factor", 0.1 * math.log(factor) + 1.0))
+    return Rope(theta=theta, kind=kind, factor=factor, original_len=original), sharper**2
+
+
+def write_rope(rope: Rope, scale: float, head_dim: int) -> dict[str, Any] | None:
+    """``rope_scaling`` in the form that all versions of ``transformers`` read."""
+    if not rope.kind:
+        return None
+    values: dict[str, Any] = {"rope_type": rope.kind, "factor": rope.factor}
+    if rope.original_len:
+        values["original_max_position_embeddings"] = rope.original_len
+    if rope.kind == "llama3":
+        values |= _FIXED["llama3"]
+    if rope.kind == "yarn":
+        values["attention_factor"] = math.sqrt(scale * math.sqrt(head_dim))
+    return values

@@ -1,0 +1,391 @@
+"""Models on the Hugging Face Hub: what is known before a download, and the download itself.
+
+Files go to the cache of the library ``huggingface_hub`` (:mod:`.hub_cache`), but are written here, for two reasons. The library begins an
+interrupted file again from its first byte; here, what has arrived stays in the cache and the next attempt asks for the rest. And the
+hub may be any mirror, so each of its values that becomes a path (name, commit, ETag) is checked first, which not every version of the
+library does. File names are only accepted from a fixed set.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import io
+import re
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+from urllib.parse import unquote
+
+from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownName, UsageError
+from dcnr.huggingface import hub_cache
+from dcnr.huggingface.fields import CONFIG
+from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TOKENIZER, check_tokenizer_format, read_licence
+from dcnr.model.memory import mb
+from dcnr.runtime.durable import lock
+
+WEIGHTS = re.compile(r"model(-\d+-of-\d+)?\.safetensors")
+"""Other files contain the same weights in other formats or precisions."""
+DESCRIPTION = frozenset(
+    {
+        "README.md",
+        "chat_template.jinja",
+        "config.json",
+        "generation_config.json",
+        "model.safetensors.index.json",
+        "special_tokens_map.json",
+        "tokenizer.json",
+        "tokenizer_config.json",
+    }
+)
+"""Small files that describe a model."""
+_ADDRESS = re.compile(
+    r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)(?:/tree/((?:refs/pr/)?[^/?#]+)/?)?/?(?:[?#].*)?"
+)
+_NAME = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*", re.ASCII)
+_REPOSITORY = re.compile(r"(?:\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
+_ETAG = re.compile(r"\w[\w.+=-]{0,199}", re.ASCII)
+"""The hub sends a hash, and a mirror may send what its web server makes up. Either must be a plain file name."""
+_SHOWN_CHARACTERS = 200
+_SHA256 = re.compile(r"[0-9a-f]{64}")
+
+Told = Callable[[str, int, int], None]
+"""Called with what is being done, the bytes that are done, and all bytes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class File:
+    """A file on the hub."""
+
+    name: str
+    size_bytes: int
+    etag: str
+    """The sha256 of its content, where the hub knows it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OnHub:
+    """A model on the hub."""
+
+    name: str
+    revision: str
+    """The commit."""
+    licence: str
+    """'' = its page names none."""
+    weights: tuple[File, ...]
+    description: tuple[str, ...]
+    """Names of its other files that are needed."""
+    ref: str | None = None
+    """The revision that the hub was asked for ('' = the newest); ``None`` = the model was found in the cache, without the hub."""
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(file.size_bytes for file in self.weights)
+
+    @property
+    def origin(self) -> dict[str, str | int]:
+        """What its release says."""
+        return {"hub": self.name, "revision": self.revision}
+
+
+def hub_name(text: str) -> tuple[str, str]:
+    """The name OWNER/NAME and the revision ('' = the newest) in such a name or in the address of a model's page; two empty texts if it is
+    neither."""
+    if found := _ADDRESS.fullmatch(text):
+        return found[1], unquote(found[2] or "")
+    return (text if _NAME.fullmatch(text) and not text.endswith((".yaml", ".yml")) else ""), ""
+
+
+def located(source: str | Path, revision: str = "") -> Path | tuple[str, str]:
+    """Where a published model is: its folder, or its name on the hub and the revision ('' = the newest).
+
+    For a ``models--`` folder of the cache, it is the snapshot of that revision. Raises :class:`UsageError` and :class:`UnknownName`.
+    """
+    folder, revision = Path(source).expanduser(), unquote(revision)
+    if folder.exists():
+        if hub_cache.name_of(folder.resolve()):
+            return hub_cache.snapshot(folder, revision)
+        if revision:
+            raise UsageError(
+                f"revision: found {revision!r}, but {source} is a folder, which has none", argument="revision"
+            )
+        return folder
+    text = str(source)
+    name, in_address = hub_name(text)
+    # One word is the name of a few old models on the hub.
+    if isinstance(source, Path) or not text.strip() or (not name and ("/" in text or "\\" in text)):
+        raise UsageError(
+            f"folder not found: {source}. Models on the hub have names with one slash, as in openai-community/gpt2"
+        )
+    if in_address and revision not in ("", in_address):
+        raise UsageError(
+            f"revision: found {revision!r}, but the address has another one, {in_address}", argument="revision"
+        )
+    return name or text, revision or in_address
+
+
+def find(name: str, revision: str = "") -> OnHub:
+    """Ask the hub for a model, or the cache if ``HF_HUB_OFFLINE`` is set.
+
+    Raises :class:`UnknownName`, :class:`Refused` if the hub does not allow the download, :class:`Unavailable`, and :class:`InvalidData`
+    if the model has no weights that can be read or the hub's answer is not valid.
+    """
+    hub_cache.check_revision(revision)
+    with _errors(name, revision):
+        from huggingface_hub import HfApi, constants, get_hf_file_metadata, hf_hub_url
+
+        if constants.HF_HUB_OFFLINE:
+            return _in_cache(name, revision)
+        info = HfApi().model_info(name, revision=revision or None)
+        name = _checked(name, "name", info.id, _REPOSITORY)
+        commit = info.sha or get_hf_file_metadata(hf_hub_url(name, CONFIG, revision=revision or None)).commit_hash
+        commit = _checked(name, "commit", commit, hub_cache.COMMIT)
+        files = [sibling.rfilename for sibling in info.siblings or ()]
+        weights = tuple(_file(name, commit, file) for file in _weights(files))
+    if not weights:
+        others = [file for file in files if file.endswith((".bin", ".gguf", ".h5", ".msgpack", ".pt", ".pth"))]
+        found = f"found {', '.join(others[:3])}" if others else "found no weights"
+        raise InvalidData(f"{name}: {found}, expected model.safetensors")
+    licence = info.card_data.get("license") if info.card_data else None
+    # A tokenizer of another format is only downloaded for the user to convert it.
+    needed = DESCRIPTION if TOKENIZER in files else DESCRIPTION.union(OTHER_TOKENIZERS)
+    return OnHub(
+        name=name,
+        revision=commit,
+        licence=licence if isinstance(licence, str) else ", ".join(licence or ()),
+        weights=weights,
+        description=tuple(file for file in files if file in needed),
+        ref=revision,
+    )
+
+
+def _weights(files: Sequence[str]) -> list[str]:
+    return ["model.safetensors"] if "model.safetensors" in files else list(filter(WEIGHTS.fullmatch, files))
+
+
+def _checked(model: str, what: str, value: object, form: re.Pattern[str]) -> str:
+    """A value from the hub that becomes a part of a path. Raises :class:`InvalidData`."""
+    if not isinstance(value, str) or not form.fullmatch(value):
+        raise InvalidData(
+            f"{model}: the hub sent an invalid {what}, {repr(value)[:_SHOWN_CHARACTERS]}: if the variable HF_ENDPOINT names a "
+            "mirror, use another one"
+        )
+    return value
+
+
+def _file(model: str, commit: str, name: str) -> File:
+    """Ask the hub for the size and the ETag of a file."""
+    from huggingface_hub import get_hf_file_metadata, hf_hub_url
+
+    known = get_hf_file_metadata(hf_hub_url(model, name, revision=commit))
+    return File(name=name, size_bytes=known.size or 0, etag=_checked(model, f"ETag for {name}", known.etag, _ETAG))
+
+
+def _in_cache(name: str, revision: str) -> OnHub:
+    """A model that was downloaded before. Raises :class:`Unavailable` and :class:`UnknownName`."""
+    wanted = _repository(name)
+    # The hub ignores the letter case of names, and the cache has them as the hub spells them.
+    folders = [wanted, *(one for one in sorted(wanted.parent.glob("*")) if one.name.lower() == wanted.name.lower())]
+    found = next(filter(hub_cache.name_of, folders), None)
+    folder = None if found is None else hub_cache.snapshot(found, revision)
+    files = [] if folder is None else sorted(path.name for path in folder.iterdir() if path.is_file())
+    if found is None or folder is None or not _weights(files):
+        raise Unavailable(
+            f"the cache {wanted.parent} has no weights of {name}, and the variable HF_HUB_OFFLINE forbids a download: unset it, "
+            "or give the folder of a downloaded model"
+        )
+    return OnHub(
+        name=hub_cache.name_of(found),
+        revision=folder.name,
+        licence=read_licence(folder),
+        weights=tuple(File(name=file, size_bytes=(folder / file).stat().st_size, etag="") for file in _weights(files)),
+        description=tuple(file for file in files if file in DESCRIPTION),
+    )
+
+
+def describe(model: OnHub) -> Path:
+    """Download the small files. Returns the folder. Raises the errors of :func:`find`."""
+    if CONFIG not in model.description:
+        raise InvalidData(f"{model.name}: found no {CONFIG}, which describes the model")
+    with _errors(model.name, model.revision):
+        folder = _snapshot(model)
+        for name in model.description:
+            if not (folder / name).is_file():
+                _fetch(model, _file(model.name, model.revision, name), lambda arrived: None)
+    check_tokenizer_format(folder)
+    return folder
+
+
+def left_bytes(model: OnHub) -> int:
+    """What a download of the weights must still fetch, because it is not in the cache."""
+    blobs = _repository(model.name) / "blobs"
+    return sum(file.size_bytes - _arrived(blobs, file) for file in _missing(model))
+
+
+def _repository(name: str) -> Path:
+    from huggingface_hub import constants
+
+    return hub_cache.repository(Path(constants.HF_HUB_CACHE), name)
+
+
+def _snapshot(model: OnHub) -> Path:
+    return _repository(model.name) / "snapshots" / model.revision
+
+
+def _missing(model: OnHub) -> list[File]:
+    """The files with weights that are not complete in the cache."""
+    return [file for file in model.weights if not (_snapshot(model) / file.name).is_file()]
+
+
+def download(model: OnHub, told: Told | None = None) -> Path:
+    """Download all files that are missing. Returns the folder.
+
+    If it is interrupted, the next call continues. Raises the errors of :func:`find`, and :class:`Unavailable` if the disk is full.
+    """
+    folder = describe(model)
+    with _errors(model.name, model.revision):
+        repository, missing = _repository(model.name), _missing(model)
+        done = model.size_bytes - sum(file.size_bytes for file in missing)
+        left = left_bytes(model)
+        if left > (free := shutil.disk_usage(repository).free):
+            raise Unavailable(
+                f"{repository} has {mb(free)} of free space, and {model.name} needs {mb(left)}. {_ELSEWHERE}"
+            )
+        for file in missing:
+            _fetch(model, file, partial(_tell, told, done, model.size_bytes))
+            done += file.size_bytes
+    if model.ref is not None:  # Only now, because programs that are offline rely on it.
+        hub_cache.write_ref(repository, model.ref, model.revision)
+    return folder
+
+
+def _tell(told: Told | None, before: int, total: int, arrived: int) -> None:
+    """``arrived``: bytes of the newest file."""
+    if told is not None:
+        told("downloading", before + arrived, total)
+
+
+_ELSEWHERE = "Free some, or let the variable HF_HOME name a folder on another disk"
+
+
+def _arrived(blobs: Path, file: File) -> int:
+    """Bytes of the file that an earlier attempt has left."""
+    begun = blobs / f"{file.etag}.incomplete"
+    return min(begun.stat().st_size, file.size_bytes) if begun.exists() else 0
+
+
+def _fetch(model: OnHub, file: File, told: Callable[[int], None]) -> None:
+    """Add a file to the model's snapshot. Another revision may have its content already."""
+    blob = _repository(model.name) / "blobs" / file.etag
+    if not blob.exists():
+        blob.parent.mkdir(parents=True, exist_ok=True)
+        _fetch_blob(model, file, blob, told)
+    hub_cache.link(blob, _snapshot(model) / file.name)
+
+
+def _fetch_blob(model: OnHub, file: File, blob: Path, told: Callable[[int], None]) -> None:
+    """Download the rest of a file's content."""
+    from huggingface_hub import hf_hub_url
+    from huggingface_hub.file_download import http_get
+    from huggingface_hub.utils import build_hf_headers, disable_progress_bars
+
+    disable_progress_bars()
+    begun = blob.with_name(f"{file.etag}.incomplete")
+    with _Counted(begun, told) as arriving:
+        lock(arriving.fileno(), begun, wait=True)
+        # Another process may have downloaded the file meanwhile.
+        if blob.exists():
+            return
+        if begun.stat().st_size > file.size_bytes:
+            arriving.truncate(0)
+        http_get(
+            hf_hub_url(model.name, file.name, revision=model.revision),
+            arriving,
+            resume_size=begun.stat().st_size,
+            headers=build_hf_headers(),
+            expected_size=file.size_bytes or None,
+        )
+        arriving.flush()
+        if _SHA256.fullmatch(file.etag):
+            with begun.open("rb") as whole:
+                sha256 = hashlib.file_digest(whole, "sha256").hexdigest()
+            if sha256 != file.etag:
+                begun.unlink()
+                raise Unavailable(f"{model.name}: {file.name} was damaged on its way and has been deleted: try again")
+        begun.rename(blob)
+
+
+class _Counted(io.BufferedWriter):
+    """A file to which bytes are added, and which tells how many it has."""
+
+    def __init__(self, path: Path, told: Callable[[int], None]) -> None:
+        super().__init__(io.FileIO(path, "a"))
+        self._told = told
+
+    def write(self, data: bytes, /) -> int:  # type: ignore[override]
+        written = super().write(data)
+        self._told(self.tell())
+        return written
+
+
+def _status_error(host: str, name: str, status: int, reason: str) -> DCNRError:
+    """The error for an HTTP status. ``reason`` is the hub's own explanation, if it gave one."""
+    reason = " ".join(reason.split())[:_SHOWN_CHARACTERS]
+    answer = f"{host} answered the request for {name} with the status {status}" + f" ({reason})" * bool(reason)
+    match status:
+        case HTTPStatus.UNAUTHORIZED:
+            return Refused(
+                f"{answer}: the token is not valid. Check the variable HF_TOKEN, or log in with `hf auth login`"
+            )
+        case HTTPStatus.PAYMENT_REQUIRED:
+            return Refused(
+                f"{answer}: a download quota is used up. Check the billing settings of the account on the hub"
+            )
+        case HTTPStatus.FORBIDDEN:
+            return Refused(f"{answer}: access is denied. Check the model's page and the permissions of your token")
+        case _ if status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS) or status >= 500:
+            return Unavailable(f"{answer}: try again later")
+        case _:
+            return Unavailable(answer)
+
+
+@contextmanager
+def _errors(name: str, revision: str) -> Iterator[None]:
+    """Map the errors of the library."""
+    try:
+        from huggingface_hub import constants, errors
+    except ImportError as error:
+        raise UsageError("models of the Hugging Face Hub need huggingface_hub: pip install 'dcnr[hf]'") from error
+    host = constants.ENDPOINT.partition("://")[2]
+    try:
+        yield
+    except errors.GatedRepoError as error:
+        raise Refused(
+            f"the owner of {name} must allow its download: ask at {constants.ENDPOINT}/{name}, then log in with `hf auth login`"
+        ) from error
+    except errors.RepositoryNotFoundError as error:
+        raise UnknownName(f"{host} has no model {name}, or it is private: then log in with `hf auth login`") from error
+    except errors.RevisionNotFoundError as error:
+        raise UnknownName(f"{name} has no revision {revision!r} on {host}") from error
+    except errors.HFValidationError as error:
+        raise UsageError(f"{name!r} cannot be the name of a model on {host}: expected OWNER/NAME") from error
+    except errors.HfHubHTTPError as error:
+        raise _status_error(host, name, error.response.status_code, error.server_message or "") from error
+    except errors.HTTPError as error:
+        reason = str(error.__cause__ or error) or type(error).__name__
+        raise Unavailable(
+            f"{host} cannot be reached ({reason}): try again, or give the folder of a downloaded model. With HF_HUB_OFFLINE=1, "
+            "the name of a model in the cache is enough"
+        ) from error
+    except OSError as error:
+        if error.errno is None:  # The library checks the size.
+            raise Unavailable(f"the download of {name} ended too early: try again, and it continues") from error
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        raise Unavailable(
+            f"the disk with the cache of {name} is full; what has arrived is kept. {_ELSEWHERE}"
+        ) from error

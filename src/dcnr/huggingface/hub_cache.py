@@ -1,0 +1,96 @@
+"""The cache of ``huggingface_hub``, which other programs share. Its folders can be read without that library.
+
+::
+
+    models--OWNER--NAME/blobs/ETAG                 the content of a file
+    models--OWNER--NAME/snapshots/COMMIT/FILE      a link to it
+    models--OWNER--NAME/refs/REVISION              the commit of a branch or tag
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from dcnr.errors import UnknownName, UsageError
+from dcnr.huggingface.small_files import some
+from dcnr.runtime.durable import replace_whole, replacing
+
+COMMIT = re.compile(r"[0-9a-f]{40}")
+MAIN = "main"
+_PREFIX, _SEPARATOR = "models--", "--"
+
+
+def repository(cache: Path, name: str) -> Path:
+    """The folder of the model OWNER/NAME."""
+    return cache / f"{_PREFIX}{name.replace('/', _SEPARATOR)}"
+
+
+def name_of(folder: Path) -> str:
+    """The name on the hub of the model whose ``models--`` folder this is; '' = it is no such folder."""
+    if not folder.name.startswith(_PREFIX) or not (folder / "snapshots").is_dir():
+        return ""
+    return folder.name.removeprefix(_PREFIX).replace(_SEPARATOR, "/")
+
+
+def origin_of(folder: Path) -> dict[str, str | int]:
+    """The origin of a release that is made of this folder. The community sees it, so it has no path."""
+    folder = folder.resolve()
+    if folder.parent.name == "snapshots" and (name := name_of(folder.parent.parent)):
+        return {"hub": name, "revision": folder.name}
+    return {"folder": folder.name}
+
+
+def check_revision(revision: str) -> None:
+    """Raises :class:`UsageError` if a revision ('' = the newest) could lead out of the folder ``refs``. Git allows no such name."""
+    if revision and (".." in revision or "" in revision.split("/") or re.search(r"[\\:\x00-\x20]", revision)):
+        raise UsageError(f"revision: found {revision!r}, expected a branch, tag or commit", argument="revision")
+
+
+def snapshot(folder: Path, revision: str = "") -> Path:
+    """The files of a revision ('' = ``main``) in a ``models--`` folder. Raises :class:`UnknownName` if it has no such snapshot."""
+    commits = sorted(path.name for path in (folder / "snapshots").iterdir() if path.is_dir())
+    refs = {
+        path.relative_to(folder / "refs").as_posix(): path.read_text(encoding="ascii", errors="replace").strip()
+        for path in sorted((folder / "refs").rglob("*"))
+        if path.is_file()
+    }
+    unnamed = [commit for commit in commits if commit not in refs.values()]
+    if (revision or MAIN) in refs:
+        found = [commit for commit in commits if commit == refs[revision or MAIN]]
+    elif revision in ("", MAIN):
+        found = unnamed  # A download by commit leaves no ref.
+    else:
+        found = [commit for commit in commits if commit.startswith(revision)]
+    if len(found) != 1:
+        known = [*(ref for ref, commit in refs.items() if commit in commits), *unnamed]
+        remedy = f"choose one of {some(known)} with --revision" if known else "download the model again"
+        raise UnknownName(f"{folder} has no snapshot of the revision {revision or MAIN!r}: {remedy}")
+    return folder / "snapshots" / found[0]
+
+
+def link(blob: Path, path: Path) -> None:
+    """Give a blob its name in a snapshot. Raises ``OSError``."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if not path.exists():
+        path.unlink(missing_ok=True)  # A link whose blob was deleted.
+    try:
+        path.symlink_to(os.path.relpath(blob, path.parent))
+    except FileExistsError:
+        return  # Another process was faster.
+    except OSError:  # Some file systems have no symbolic links.
+        with blob.open("rb") as content, replacing(path) as copy:
+            shutil.copyfileobj(content, copy)
+
+
+def write_ref(folder: Path, revision: str, commit: str) -> None:
+    """Record the commit of a revision ('' = ``main``), by which programs find the snapshot without the hub."""
+    if revision == commit:
+        return
+    ref = folder / "refs" / (revision or MAIN)
+    with suppress(OSError):  # A read-only cache is still usable.
+        ref.parent.mkdir(parents=True, exist_ok=True)
+        replace_whole(ref, commit.encode())

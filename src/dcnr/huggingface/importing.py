@@ -1,0 +1,242 @@
+"""Reads models from folders in the format of ``transformers``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dcnr.errors import InvalidData, UsageError
+from dcnr.huggingface.common_fields import DROPOUT, check_common, unknown_fields
+from dcnr.huggingface.decoder import Decoder, build, shown_size
+from dcnr.huggingface.families import HEAD, Family, Tensor, family_of, tensors
+from dcnr.huggingface.fields import CONFIG, Fields
+from dcnr.huggingface.hub_cache import origin_of
+from dcnr.huggingface.small_files import (
+    file_in,
+    read_generation,
+    read_json,
+    read_licence,
+    read_template,
+    some,
+)
+from dcnr.huggingface.tokenizer_files import read_tokenizer
+from dcnr.huggingface.weight_files import DTYPES, Array, Stored, stored_tensors
+from dcnr.ids import VNodeId
+from dcnr.inference.sampling_defaults import not_followed
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import Definition
+from dcnr.model.network import Network
+from dcnr.runtime.tensors import widened
+from dcnr.session.state_format import opening
+
+CONTEXT = 1024
+"""Longest sequence unless another one is wanted. Many models take far longer ones, for which most machines lack memory in training."""
+_BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
+"""Ends of the names of tensors in old files that are no weights."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Folder:
+    """A model in a folder. It implements the port ``Pretrained`` of the client library."""
+
+    definition: Definition = field(repr=False)
+    """Analysed; its precision is float32."""
+    parameters: int
+    size_bytes: int
+    """Of the files with weights."""
+    tokenizer: bytes = field(repr=False)
+    """``tokenizer.json``; b"" = none."""
+    chat_template: str = field(repr=False)
+    generation: Mapping[str, Any]
+    """See :attr:`dcnr.session.release.Release.generation`; ``eos_token_id`` is a list."""
+    licence: str
+    origin: Mapping[str, str | int]
+    ignored: tuple[str, ...]
+    """Fields of ``config.json`` that DCNR does not know, and therefore ignores."""
+    remarks: tuple[str, ...]
+    """What else a person should know, as sentences."""
+    _tensors: tuple[Tensor, ...] = field(repr=False)
+    _stored: Mapping[str, Stored] = field(repr=False)
+
+    def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
+        """Weight objects (:mod:`dcnr.session.state_format`), VNode by VNode. Raises :class:`InvalidData`."""
+        for vnode, parts in groupby(self._tensors, lambda tensor: tensor.vnode):
+            yield vnode, _weight_object(_parameters(parts, self._stored))
+
+
+def read_definition(
+    folder: Path, *, name: str = "", context: int | None = None, context_most: int = CONTEXT
+) -> Definition:
+    """The model without its weights, for which ``config.json`` is enough. Raises the errors of :func:`read_pretrained`."""
+    return _read_config(folder, context, context_most).network(name).definition
+
+
+def read_pretrained(
+    folder: Path,
+    *,
+    name: str = "",
+    context: int | None = None,
+    context_most: int = CONTEXT,
+    origin: Mapping[str, str | int] | None = None,
+) -> Folder:
+    """Read a folder. The weights stay in their files until :meth:`Folder.weights` is called.
+
+    ``name`` of the definition; without it, family and size, as in ``gpt2-124m``. ``context``: longest sequence; by default that of the
+    model, and at most ``context_most``. ``origin``: where the folder comes from; by default its name, or name and commit
+    of a snapshot in the cache of ``huggingface_hub``.
+
+    Raises :class:`~dcnr.errors.InvalidNetwork` for a model that is not supported, :class:`~dcnr.errors.InvalidData` for missing or
+    damaged files, and :class:`~dcnr.errors.UsageError` for a ``context`` that the model does not have.
+    """
+    read = _read_config(folder, context, context_most)
+    stored, size = stored_tensors(folder)
+    stored = {key.removeprefix(f"{read.family.prefix}."): tensor for key, tensor in stored.items()}
+    read = replace(read, decoder=replace(read.decoder, tied=_is_tied(read, stored)))
+    network = read.network(name)
+    found = tuple(tensors(read.family, read.decoder))
+    _check(folder, network, found, stored)
+    tokenizer = read_tokenizer(folder, read.values, read.decoder.vocab)
+    remarks = list(tokenizer.remarks)
+    dropout = [name for name, rate in read.values.items() if name in DROPOUT and rate]
+    if dropout:
+        remarks.append(f"neither texts nor training use dropout, so these fields have no effect: {', '.join(dropout)}")
+    generation = {**read_generation(folder, read.values), **tokenizer.generation}
+    if ignored := not_followed(generation):
+        remarks.append(
+            f"these defaults for generated text are kept for the export, but not followed here: {', '.join(ignored)}"
+        )
+    return Folder(
+        definition=network.definition,
+        parameters=network.parameter_count,
+        size_bytes=size,
+        tokenizer=tokenizer.data,
+        chat_template=read_template(folder),
+        generation=generation,
+        licence=read_licence(folder),
+        origin=origin or origin_of(folder),
+        ignored=read.ignored,
+        remarks=tuple(remarks),
+        _tensors=found,
+        _stored=stored,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Read:
+    """What ``config.json`` says."""
+
+    values: Mapping[str, Any]
+    family: Family
+    decoder: Decoder
+    context: int
+    ignored: tuple[str, ...]
+
+    def network(self, name: str) -> Network:
+        if name:
+            return analyse(build(self.decoder, name, self.context).definition())
+        made = analyse(build(self.decoder, self.family.model_type, self.context).definition())
+        name = f"{self.family.model_type.removesuffix('_text')}-{shown_size(made.parameter_count)}"
+        return analyse(replace(made.definition, name=name))
+
+
+def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
+    path = file_in(folder, CONFIG)
+    if not path.is_file():
+        found = "a file" if folder.is_file() else f"no {CONFIG}" if folder.is_dir() else "no such folder"
+        raise InvalidData(f"{folder}: found {found}, expected a folder in the format of transformers, with {CONFIG}")
+    values = read_json(path)
+    family = family_of(values)
+    fields: Fields = family.fields(values)
+    decoder = family.read(fields)
+    if context is not None and not 1 <= context <= decoder.positions:
+        raise UsageError(
+            f"context: found {context}, expected 1 to {decoder.positions} ({fields.name('max_position_embeddings')})",
+            argument="context",
+        )
+    context = context or min(decoder.positions, context_most)
+    check_common(values, fields.known, context)
+    return _Read(
+        values=values,
+        family=family,
+        decoder=decoder.within(context),
+        context=context,
+        ignored=unknown_fields(values, fields.known),
+    )
+
+
+def _is_tied(read: _Read, stored: Mapping[str, Stored]) -> bool:
+    """Whether the head is the embedding. If the files have both, their values decide, as in ``transformers``."""
+    embedding = next(tensors(read.family, read.decoder)).name
+    one, other = stored.get(embedding), stored.get(f"{HEAD}.weight")
+    if not read.decoder.tied or one is None or other is None:
+        return read.decoder.tied
+    same = (one.dtype, one.shape) == (other.dtype, other.shape)
+    return same and one.dtype in DTYPES and np.array_equal(one.read(), other.read())
+
+
+def _check(folder: Path, network: Network, expected: tuple[Tensor, ...], stored: Mapping[str, Stored]) -> None:
+    """Whether the files have exactly the model's tensors. Raises :class:`InvalidData`."""
+    missing = [tensor.name for tensor in expected if tensor.name not in stored]
+    if missing:
+        raise InvalidData(f"{folder}: found no tensor {some(missing)}, expected all weights that {CONFIG} describes")
+    known = {tensor.name for tensor in expected} | {f"{HEAD}.weight"}
+    surplus = [name for name in stored if name not in known and not name.endswith(_BUFFERS)]
+    if surplus:
+        raise InvalidData(f"{folder}: found also {some(surplus)}, expected only weights that {CONFIG} describes")
+    for tensor in expected:
+        found, shape = stored[tensor.name], _shape(network, tensor)
+        if found.shape != shape:
+            raise InvalidData(
+                f"{found.path}: {tensor.name}: found shape {list(found.shape)}, expected {list(shape)}, which follows from "
+                f"{CONFIG}"
+            )
+        if found.dtype not in DTYPES:
+            raise InvalidData(
+                f"{found.path}: {tensor.name}: found dtype {found.dtype}, expected {', '.join(DTYPES)}: quantized weights are "
+                "not supported"
+            )
+
+
+def _shape(network: Network, tensor: Tensor) -> tuple[int, ...]:
+    """In the file."""
+    specs = {spec.name: spec for spec in network.vnodes[tensor.vnode].parameters}
+    rest = specs[tensor.parts[0][0]].shape[1:]
+    shape = (sum(rows for _, _, rows in tensor.parts), *rest)
+    return shape[::-1] if tensor.transposed else shape
+
+
+def _parameters(parts: Iterator[Tensor], stored: Mapping[str, Stored]) -> dict[str, Array]:
+    """The parameters of a VNode."""
+    found: dict[str, dict[int, Array]] = {}
+    for tensor in parts:
+        array = stored[tensor.name].read()
+        if tensor.transposed:
+            array = array.T
+        if tensor.less:
+            array = widened(array) + np.float32(tensor.less)
+        begin = 0
+        for parameter, first, rows in tensor.parts:
+            found.setdefault(parameter, {})[first] = array[begin : begin + rows]
+            begin += rows
+    return {parameter: _joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in found.items()}
+
+
+def _joined(pieces: list[Array]) -> Array:
+    if len(pieces) == 1:
+        return pieces[0]
+    if len({piece.dtype for piece in pieces}) > 1:
+        pieces = [widened(piece) for piece in pieces]
+    return np.concatenate(pieces)
+
+
+def _weight_object(parameters: Mapping[str, Array]) -> bytes:
+    names = {np.dtype(dtype): name for name, dtype in DTYPES.items()}
+    ordered = sorted((f"param.{name}", array) for name, array in parameters.items())
+    begin = opening([(key, names[array.dtype], array.shape) for key, array in ordered])
+    # The joined pieces are the only copy.
+    return b"".join([begin, *(np.ascontiguousarray(array).data for _, array in ordered)])

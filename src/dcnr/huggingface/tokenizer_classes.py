@@ -1,0 +1,91 @@
+"""The tokenizer classes of ``transformers`` for the supported families.
+
+``AutoTokenizer`` takes only vocabulary, merges and post-processor from ``tokenizer.json`` if the folder names such a class. The class
+brings its own normalizer, pre-tokenizer, decoder and default special tokens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dcnr.inference.special_tokens import steps
+
+GPT2, QWEN2, LLAMA, GEMMA = "GPT2Tokenizer", "Qwen2Tokenizer", "LlamaTokenizer", "GemmaTokenizer"
+DEFAULT_TOKENS: Mapping[str, Mapping[str, str]] = {
+    GPT2: dict.fromkeys(("bos_token", "eos_token", "unk_token"), "<|endoftext|>"),
+    QWEN2: dict.fromkeys(("eos_token", "unk_token", "pad_token"), "<|endoftext|>"),
+    LLAMA: {"bos_token": "<s>", "eos_token": "</s>", "unk_token": "<unk>"},
+    GEMMA: {f"{name}_token": f"<{name}>" for name in ("bos", "eos", "unk", "pad", "mask")},
+}
+FORCED: Mapping[str, str] = {"qwen2": QWEN2, "mistral": "", "ministral": ""}
+"""Model types whose class does not depend on ``tokenizer_class``; '' = ``tokenizer.json`` is used as it is."""
+_USUAL = {"gpt2": GPT2, "starcoder2": GPT2, "qwen3": QWEN2, "gemma": GEMMA, "gemma3_text": GEMMA}
+"""For folders without ``tokenizer_class``."""
+_QWEN2_WORDS = (
+    r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+)
+_SPACE = "\u2581"
+
+
+def class_of(config: Mapping[str, Any], settings: Mapping[str, Any]) -> str:
+    """The class that ``AutoTokenizer`` chooses by ``config.json`` and ``tokenizer_config.json``; '' = none of those above."""
+    model_type = str(config.get("model_type")).strip().lower()
+    named = str(settings.get("tokenizer_class") or config.get("tokenizer_class") or _USUAL.get(model_type))
+    found = FORCED.get(model_type, named.removesuffix("Fast"))
+    return found if found in DEFAULT_TOKENS else ""
+
+
+def suits(name: str, document: Mapping[str, Any]) -> bool:
+    """Whether a ``tokenizer.json`` has the kind of vocabulary that the class expects: byte-level BPE, or that of SentencePiece."""
+    byte_level = any(
+        step["type"] == "ByteLevel" for key in ("pre_tokenizer", "decoder") for step in steps(document.get(key))
+    )
+    return "merges" in document["model"] and byte_level == (name in (GPT2, QWEN2))
+
+
+def rebuilt(name: str, document: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The ``tokenizer.json`` that behaves as the class does. What has the same effect already stays, and with it the file's hash."""
+    found = dict(document)
+    for key, wanted in zip(("normalizer", "pre_tokenizer", "decoder"), _pipeline(name, settings), strict=True):
+        if [_effect(key, step) for step in steps(found.get(key))] != [_effect(key, step) for step in wanted]:
+            sequence = {"type": "Sequence", f"{key.replace('_', '')}s": wanted}
+            found[key] = sequence if len(wanted) > 1 else next(iter(wanted), None)
+    options = {"byte_fallback": name in (LLAMA, GEMMA), "ignore_merges": False}
+    model = found["model"]
+    found["model"] = model | {key: value for key, value in options.items() if model.get(key, False) != value}
+    return found
+
+
+def _effect(key: str, step: Mapping[str, Any]) -> Mapping[str, Any]:
+    """A step without the options that change neither tokens nor text."""
+    if step["type"] != "ByteLevel":
+        return step
+    return {} if key == "decoder" else {"use_regex": True, **step, "trim_offsets": True}
+
+
+def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[Any], list[Any]]:
+    """The steps of normalizer, pre-tokenizer and decoder."""
+    given = settings.get("add_prefix_space")
+    prefixed = name == LLAMA if given is None else bool(given)
+    byte_level = {"type": "ByteLevel", "add_prefix_space": prefixed, "trim_offsets": True, "use_regex": name == GPT2}
+    if name == GPT2:
+        return [], [byte_level], [byte_level]
+    if name == QWEN2:
+        words = {"type": "Split", "pattern": {"Regex": _QWEN2_WORDS}, "behavior": "Isolated", "invert": False}
+        return [{"type": "NFC"}], [words, byte_level], [byte_level]
+    decoder = [
+        {"type": "Replace", "pattern": {"String": _SPACE}, "content": " "},
+        {"type": "ByteFallback"},
+        {"type": "Fuse"},
+    ]
+    if name == GEMMA:
+        words = {"type": "Split", "pattern": {"String": " "}, "behavior": "MergedWithPrevious", "invert": False}
+        return [{"type": "Replace", "pattern": {"String": " "}, "content": _SPACE}], [words], decoder
+    scheme = "never" if not prefixed else "always" if settings.get("legacy") else "first"
+    strip = [{"type": "Strip", "content": " ", "start": 1, "stop": 0}] if prefixed else []
+    return (
+        [],
+        [{"type": "Metaspace", "replacement": _SPACE, "prepend_scheme": scheme, "split": False}],
+        [*decoder, *strip],
+    )

@@ -1,0 +1,184 @@
+"""Safetensors files of a folder, read and written by parts, so that memory holds one tensor at a time.
+
+numpy has no bfloat16. Here an array of dtype ``uint16`` has the bits of bfloat16 numbers.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import numpy as np
+from numpy.typing import NDArray
+from safetensors import SafetensorError, safe_open
+
+from dcnr.dataservice.file_kinds import POINTED, POINTER
+from dcnr.errors import InvalidData
+from dcnr.huggingface.small_files import file_in, read_json, some
+
+Array = NDArray[Any]
+WEIGHTS = "model.safetensors"
+INDEX = "model.safetensors.index.json"
+DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
+"""Of the tensors that can be read, as safetensors and numpy name them."""
+_OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safetensors")
+"""Ends of the names of files that may have weights, too."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stored:
+    """Where a tensor is."""
+
+    path: Path
+    dtype: str
+    shape: tuple[int, ...]
+    first: int
+    """Its first byte in the file."""
+
+    def read(self) -> Array:
+        """Raises :class:`InvalidData`."""
+        try:
+            found = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
+            return found.reshape(self.shape)
+        except (OSError, ValueError) as error:
+            raise InvalidData(f"{self.path}: cannot be read: {error}") from error
+
+
+def stored_tensors(folder: Path) -> tuple[dict[str, Stored], int]:
+    """All tensors of a folder's weights, and the size of their files in bytes. Raises :class:`InvalidData`."""
+    found: dict[str, Stored] = {}
+    paths = _paths(folder)
+    for path in paths:
+        found |= _tensors(path)
+    return found, sum(path.stat().st_size for path in paths)
+
+
+def _paths(folder: Path) -> list[Path]:
+    whole, index = file_in(folder, WEIGHTS), file_in(folder, INDEX)
+    if whole.is_file():
+        return [whole]
+    if not index.is_file():
+        others = sorted(path.name for path in folder.iterdir() if path.name.lower().endswith(_OTHERS))
+        instead = f", but {some(others)}" if others else ""
+        raise InvalidData(
+            f"{folder}: found no {WEIGHTS}{instead}, expected weights in this format, which `save_pretrained` of transformers "
+            "writes"
+        )
+    names = read_json(index).get("weight_map")
+    if not isinstance(names, dict) or not all(
+        isinstance(name, str) and Path(name).name == name for name in names.values()
+    ):
+        raise InvalidData(f"{index}: found no field weight_map that names the file of each tensor")
+    paths = [file_in(folder, name) for name in sorted(set(names.values()))]
+    missing = [path.name for path in paths if not path.is_file()]
+    if missing:
+        raise InvalidData(
+            f"{folder}: found {len(paths) - len(missing)} of {len(paths)} files with weights, expected also {some(missing)}"
+        )
+    return paths
+
+
+def _tensors(path: Path) -> dict[str, Stored]:
+    try:
+        with path.open("rb") as file:
+            begin = file.read(len(POINTER))
+            if begin == POINTER:
+                raise InvalidData(f"{path}: found {POINTED}")
+            length = int.from_bytes(begin[:8], "little")
+        # This checks the header, and that the file has all tensors in full.
+        with safe_open(path, "np"):
+            pass
+        with path.open("rb") as file:
+            header: dict[str, Any] = json.loads(file.read(8 + length)[8:])
+    except (SafetensorError, OSError) as error:
+        raise InvalidData(
+            f"{path}: found an incomplete or damaged file ({error}), expected safetensors: fetch it again"
+        ) from error
+    header.pop("__metadata__", None)
+    return {
+        name: Stored(
+            path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=8 + length + entry["data_offsets"][0]
+        )
+        for name, entry in header.items()
+    }
+
+
+# --- writing -----------------------------------------------------------------------------------------------
+
+SHARD_BYTES = 5 * 10**9
+"""Size of the largest file that is written, as in ``transformers``."""
+_HEADER_BYTES = 256
+"""For each tensor: more than its name, dtype, shape and place need."""
+
+
+class Writer:
+    """Writes tensors one after the other. The header of a file follows at its end, into a space that was left for it."""
+
+    def __init__(self, folder: Path, tensors: int, shard_bytes: int = SHARD_BYTES) -> None:
+        self._folder = folder
+        self._header_bytes = _HEADER_BYTES * (tensors + 1)
+        self._shard_bytes = shard_bytes
+        self._headers: list[dict[str, Any]] = []
+        self._file: BinaryIO | None = None
+        self._end = 0
+        self.dtype_bytes: Counter[str] = Counter()
+        """Size of all tensors of each dtype."""
+
+    def add(self, name: str, array: Array) -> None:
+        """Raises ``OSError``."""
+        full = self._end and self._end + array.nbytes > self._shard_bytes
+        # Readers want numbers at multiples of their size, and a file cannot have gaps.
+        if self._file is None or full or self._end % array.itemsize:
+            self._close()
+            self._headers.append({})
+            self._end = 0
+            self._file = self._partial(len(self._headers)).open("wb")
+            self._file.seek(8 + self._header_bytes)
+        dtype = next(name for name, known in DTYPES.items() if np.dtype(known) == array.dtype)
+        place = [self._end, self._end + array.nbytes]
+        self._headers[-1][name] = {"dtype": dtype, "shape": list(array.shape), "data_offsets": place}
+        self._file.write(np.ascontiguousarray(array).data)
+        self._end += array.nbytes
+        self.dtype_bytes[dtype] += array.nbytes
+
+    def finish(self) -> None:
+        """Give the files their names, and write an index if there are several."""
+        self._close()
+        count = len(self._headers)
+        if count == 1:
+            self._partial(1).replace(self._folder / WEIGHTS)
+            return
+        names: dict[str, str] = {}
+        for number, header in enumerate(self._headers, 1):
+            name = f"model-{number:05d}-of-{count:05d}.safetensors"
+            self._partial(number).replace(self._folder / name)
+            names |= dict.fromkeys(header, name)
+        size = sum(entry["data_offsets"][1] - entry["data_offsets"][0] for h in self._headers for entry in h.values())
+        index = {"metadata": {"total_size": size}, "weight_map": dict(sorted(names.items()))}
+        (self._folder / INDEX).write_text(json.dumps(index, indent=2))
+
+    def discard(self) -> None:
+        """Delete what was written."""
+        if self._file is not None:
+            self._file.close()
+        for number in range(1, len(self._headers) + 1):
+            with suppress(OSError):
+                self._partial(number).unlink()
+
+    def _partial(self, number: int) -> Path:
+        return self._folder / f"{WEIGHTS}.{number}.partial"
+
+    def _close(self) -> None:
+        if self._file is None:
+            return
+        text = json.dumps({"__metadata__": {"format": "pt"}, **self._headers[-1]}, separators=(",", ":")).encode()
+        assert len(text) <= self._header_bytes
+        self._file.seek(0)
+        self._file.write(self._header_bytes.to_bytes(8, "little") + text.ljust(self._header_bytes))
+        self._file.close()
+        self._file = None

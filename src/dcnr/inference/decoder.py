@@ -1,0 +1,207 @@
+"""Computes a model, or a part of it, position by position, with cached keys and values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+import torch
+from torch import Tensor
+
+from dcnr.ids import VNodeId
+from dcnr.inference import kernels
+from dcnr.inference.attention import Piece
+from dcnr.inference.kv_cache import BLOCK, Caches
+from dcnr.inference.layers import SAME, Compiler
+from dcnr.inference.serving_class import find_kernels
+from dcnr.model.kv_cache_support import ATTENTION, recomputed
+from dcnr.model.network import Network
+
+Row = tuple[int, int, int]
+"""Slot, position and token."""
+_Value = tuple[VNodeId, int]
+"""An output slot of a VNode."""
+
+
+class Decoder:
+    """A step computes *rows*: a token at a position of the text in a slot. Answers that are continued, prompts, and caches that are computed
+    again are all rows, and a row's bits depend on the text before it alone, not on the other rows or earlier steps.
+
+    Not for several threads at once. Call :func:`dcnr.compute.environment.prepare` before.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        weights: Mapping[str, Tensor],
+        *,
+        vnodes: Collection[VNodeId] | None = None,
+        precision: str = "fp16",
+        slots: int = 16,
+    ) -> None:
+        """``network``: the form that is served (:data:`dcnr.model.rewrite.SERVING`), which :func:`~dcnr.model.kv_cache_support.recomputed`
+        accepts. ``weights``: by ``<node id>.<name>``, under the keys of the file. Each is read once or twice and not kept, so a mapping
+        that reads from a file saves memory. ``vnodes``: those of this part; ``None`` = all. ``precision``: of the weights, ``fp16`` or
+        ``float32``; see :attr:`kernels` for what this machine can do.
+        """
+        assert not recomputed(network), "the caller has checked this"
+        self.kernels = find_kernels(precision)
+        result = network.results[0]
+        needed = network.upstream([result.node_id])
+        own = needed if vnodes is None else needed.intersection(vnodes)
+        self.context = network.definition.inputs[0].shape[0]
+        """Longest text."""
+        compiler = Compiler(network=network, weights=weights, kernels=self.kernels, context=self.context)
+        edges = network.definition.edges
+        same: dict[_Value, _Value] = {}
+        calls: list[tuple[Callable[..., Tensor], tuple[_Value | None, ...], _Value]] = []
+        last_attention = 0
+        entering: dict[_Value, None] = {}
+        leaving: dict[_Value, None] = {}
+        with torch.inference_mode():
+            for vnode in network.order:
+                if vnode not in own:
+                    continue
+                info = network.vnodes[vnode]
+                sources: list[_Value | None] = []
+                for index in info.in_edges:
+                    if index is None:
+                        sources.append(None)
+                        continue
+                    source = (edges[index].source, edges[index].source_slot)
+                    if source[0] not in own:
+                        entering[source] = None
+                    sources.append(same.get(source, source))
+                if info.node.type in SAME:
+                    assert sources[0] is not None
+                    same |= {(vnode, slot): sources[0] for slot in range(len(info.outputs))}
+                else:
+                    calls.append((compiler.call(vnode), tuple(sources), (vnode, 0)))
+                if info.node.type in ATTENTION:
+                    last_attention = len(calls)
+                for slot, readers in enumerate(info.out_edges):
+                    if any(edges[edge].target in needed and edges[edge].target not in own for edge in readers):
+                        leaving[vnode, slot] = None
+        self.entering, self.leaving = tuple(entering), tuple(leaving)
+        """Output slots of VNodes whose tensors other parts give to this one, and get from it."""
+        results = self.leaving or ((result.node_id, result.slot_id),)
+        self._assign(calls, last_attention, [same.get(value, value) for value in results])
+        self._logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[1:]
+        self._positions, self._readings = compiler.positions, tuple(compiler.readings.values())
+        self._rotations = tuple(compiler.rotations.values())
+        self._caches = Caches([(count, *sizes) for sizes, count in compiler.kinds.items()], slots)
+
+    def _assign(
+        self,
+        calls: Sequence[tuple[Callable[..., Tensor], tuple[_Value | None, ...], _Value]],
+        last_attention: int,
+        results: Sequence[_Value],
+    ) -> None:
+        """Give every value a register, which another value gets after its last use. Register 0 holds the tokens."""
+        last: dict[_Value, int] = dict.fromkeys(results, len(calls))
+        for index in reversed(range(len(calls))):
+            for source in calls[index][1]:
+                if source is not None:
+                    last.setdefault(source, index)
+        register: dict[_Value | None, int] = {None: 0}
+        for value in self.entering:
+            register[value] = len(register)
+        free: list[int] = []
+        count = len(register)
+        assigned = []
+        self._kept: tuple[int, ...] = tuple(register.values())
+        for index, (call, sources, value) in enumerate(calls):
+            taken = tuple(register[source] for source in sources)
+            free += sorted({register[source] for source in sources if source is not None and last[source] == index})
+            if not free:
+                free.append(count)
+                count += 1
+            register[value] = free.pop()
+            assigned.append((call, taken, register[value]))
+            if index + 1 == last_attention:
+                self._kept = (
+                    0,
+                    *(register[value] for value in register if value is not None and last.get(value, 0) > index),
+                )
+        self._registers = count
+        self._first, self._rest = tuple(assigned[:last_attention]), tuple(assigned[last_attention:])
+        """Calls up to the last attention, which needs all rows, and those after it."""
+        self._results = tuple(register[value] for value in results)
+
+    # --- slots -----------------------------------------------------------------------------------------------
+
+    @property
+    def position_bytes(self) -> int:
+        """Memory of a cached position. Caches grow in blocks of :data:`~dcnr.inference.kv_cache.BLOCK` positions."""
+        return self._caches.position_bytes
+
+    def length(self, slot: int) -> int:
+        """Number of positions that the slot holds."""
+        return self._caches.lengths[slot]
+
+    def copy(self, source: int, target: int, length: int) -> None:
+        """Begin ``target`` with the first ``length`` positions of another slot."""
+        with torch.inference_mode():
+            self._caches.copy(source, target, length)
+
+    def free(self, slot: int) -> None:
+        self._caches.free(slot)
+
+    # --- steps -----------------------------------------------------------------------------------------------
+
+    @torch.inference_mode()
+    def step(
+        self, rows: Sequence[Row], wanted: Sequence[int] | None = None, entering: Sequence[Tensor] = ()
+    ) -> tuple[Tensor, ...]:
+        """Compute rows and cache them. Returns one tensor, the logits [wanted, vocabulary] of the rows with these indexes (``None`` = all).
+
+        Rows of a slot follow each other, the first at most one position after what the slot holds; later positions are forgotten.
+        A part of a model takes ``entering`` [rows, ..], and returns tensors of all rows if others come after it (:attr:`leaving`).
+        """
+        count = len(rows)
+        size = kernels.rows(count, self.kernels.padded)
+        padding = size - count
+        tokens = torch.tensor([row[2] for row in rows] + [0] * padding)
+        positions = torch.tensor([row[1] for row in rows] + [0] * padding)
+        pieces = self._pieces(rows)
+        for rotation in self._rotations:
+            rotation.prepare(positions)
+        for reading in self._readings:
+            reading.prepare(size, pieces, self._caches)
+        self._positions.rows = positions
+        registers = [tokens] * self._registers
+        for index, tensor in enumerate(entering, 1):
+            registers[index] = torch.cat([tensor, tensor.new_zeros(padding, *tensor.shape[1:])]) if padding else tensor
+        for call, sources, target in self._first:
+            registers[target] = call(*[registers[source] for source in sources])
+        if wanted is not None and not self.leaving and len(wanted) < count:
+            count = len(wanted)
+            if not count:
+                return (torch.empty(0, *self._logits),)
+            chosen = torch.tensor([*wanted, *[wanted[0]] * (kernels.rows(count, self.kernels.padded) - count)])
+            for index in self._kept:
+                registers[index] = registers[index][chosen]
+            self._positions.rows = positions[chosen]
+        for call, sources, target in self._rest:
+            registers[target] = call(*[registers[source] for source in sources])
+        return tuple(registers[index][:count] for index in self._results)
+
+    def _pieces(self, rows: Sequence[Row]) -> list[Piece]:
+        """Cut the rows where the slot or the block changes, and make room for them."""
+        pieces: list[Piece] = []
+        lengths = self._caches.lengths
+        first = 0
+        for index in range(1, len(rows) + 1):
+            slot, position, _ = rows[first]
+            if index < len(rows):
+                other, place, _ = rows[index]
+                if other == slot and place % BLOCK:
+                    assert place == position + index - first, "rows of a slot follow each other"
+                    continue
+            count = index - first
+            assert position <= lengths[slot], "no position can be left out"
+            assert position + count <= self.context, "the text is too long"
+            self._caches.extend(slot, position + count)
+            lengths[slot] = position + count
+            pieces.append(Piece(slot, first, position, count))
+            first = index
+        return pieces

@@ -1,0 +1,102 @@
+"""Turns the tokens of a completion into text while they arrive, and ends it at stop strings."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Protocol
+
+
+class TextStream(Protocol):
+    """Decodes token by token; returns a character as soon as its last byte has arrived."""
+
+    def push(self, token: int) -> str: ...
+
+    def finish(self) -> str:
+        """U+FFFD for an incomplete last character."""
+        ...
+
+
+class Tokenizer(Protocol):
+    """What text generation needs of :class:`dcnr.data.text.Tokenizer`, which describes the members."""
+
+    vocab: int
+    added: Mapping[int, str]
+    special: Mapping[int, str]
+    separator: int | None
+    prefix: tuple[int, ...]
+
+    async def tokenize(self, text: str, *, begins: bool) -> tuple[int, ...]: ...
+
+    def escape(self, text: str) -> str: ...
+
+    def stream(self, begins: bool = False) -> TextStream: ...
+
+
+def begins_text(tokenizer: Tokenizer, prompt: Sequence[int]) -> bool:
+    """Whether the completion of ``prompt`` begins a text, because the prompt has only special tokens."""
+    return all(token in tokenizer.special for token in prompt)
+
+
+class StopTexts:
+    """Finds the first stop string, and holds back what may be the beginning of one. ``include``: the string stays in the text."""
+
+    def __init__(self, texts: Sequence[str], include: bool = False) -> None:
+        self._texts, self._include = texts, include
+        self.held = ""
+
+    def push(self, text: str, active: bool = True) -> tuple[str, bool]:
+        """Add the text of a token. Returns what is certain now, and whether it ends here, which it only does if ``active``."""
+        before, text = len(self.held), self.held + text
+        starts = ((text.find(stop, max(0, before - len(stop) + 1)), len(stop)) for stop in self._texts)
+        found = [start + length * self._include for start, length in starts if start >= 0]
+        if found and active:
+            self.held = ""
+            return text[: min(found)], True
+        begun = max((_begun(stop, text) for stop in self._texts), default=0)
+        self.held = text[len(text) - begun :]
+        return text[: len(text) - begun], False
+
+
+def _begun(stop: str, text: str) -> int:
+    """Length of the longest beginning of ``stop`` with which ``text`` ends."""
+    longest = min(len(stop) - 1, len(text))
+    return next((length for length in range(longest, 0, -1) if text.endswith(stop[:length])), 0)
+
+
+class Detokenizer:
+    """The text of one completion. It does not depend on how the tokens are grouped into messages."""
+
+    def __init__(
+        self,
+        tokenizer: Tokenizer,
+        stop_tokens: Collection[int],
+        *,
+        begins: bool,
+        stop: Sequence[str] = (),
+        min_tokens: int = 0,
+        include_stop: bool = False,
+        skip_special: bool = True,
+    ) -> None:
+        """``begins``: the completion begins a text, where SentencePiece tokenizers drop a space. ``stop``: stop strings, which count
+        after ``min_tokens``. ``include_stop``: the stop string or token stays in the text."""
+        self._skipped = {*(() if include_stop else stop_tokens), *(tokenizer.special if skip_special else ())}
+        self._stream, self._stops = tokenizer.stream(begins), StopTexts(stop, include_stop)
+        self._tokens_left = min_tokens
+        self.decoded = 0
+        """Characters of all tokens so far, including those that are held back."""
+        self.stopped = False
+        """Whether a stop string has ended the text."""
+
+    def push(self, token: int) -> str:
+        """Add a token. Returns the text that has become certain."""
+        self._tokens_left -= 1
+        return "" if token in self._skipped else self._certain(self._stream.push(token))
+
+    def finish(self) -> str:
+        """The rest of the text after the last token."""
+        return "" if self.stopped else self._certain(self._stream.finish()) + self._stops.held
+
+    def _certain(self, text: str) -> str:
+        self.decoded += len(text)
+        certain, self.stopped = self._stops.push(text, active=self._tokens_left < 0)
+        return certain

@@ -1,0 +1,239 @@
+"""Functions of rows [n, ..] that compute the nodes of a model, for one position in each row."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from dcnr.compute.library import LIBRARY, angles
+from dcnr.ids import VNodeId
+from dcnr.inference.attention import Attention, Reading, Rotation
+from dcnr.inference.kernels import HALF_MOST, Function, elementwise, linear
+from dcnr.inference.serving_class import Kernels
+from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.node_type import Call, integer, number, text
+from dcnr.model.types import CATALOGUE
+
+SAME: Final = ("broadcast", "dropout")
+"""Types that only pass on their input when nothing is trained."""
+_QK_EPS: Final = 1e-6
+
+
+class Positions:
+    """Those of a step's rows."""
+
+    rows: Tensor = torch.empty(0, dtype=torch.int64)
+
+
+@dataclass(slots=True, kw_only=True)
+class Compiler:
+    """Makes the functions, and collects what they share."""
+
+    network: Network
+    weights: Mapping[str, Tensor]
+    kernels: Kernels
+    context: int
+    positions: Positions = field(default_factory=Positions)
+    kinds: dict[tuple[int, int], int] = field(default_factory=dict)
+    """(Heads of keys and values, size of a head), with the number of attentions."""
+    readings: dict[tuple[int, int, int, int | None], Reading] = field(default_factory=dict)
+    rotations: dict[tuple[Any, ...], Rotation] = field(default_factory=dict)
+
+    @property
+    def half(self) -> bool:
+        return self.kernels.precision == "fp16"
+
+    def product(self, weight: Tensor, bias: Tensor | None) -> Function:
+        return linear(weight, bias, half=self.half, alone=self.kernels.alone, tiled=self.kernels.tiled)
+
+    def call(self, vnode: VNodeId) -> Callable[..., Tensor]:
+        info = self.network.vnodes[vnode]
+        kind = CATALOGUE[info.node.type]
+        make = None if kind.package else _MAKERS.get(kind.name)
+        return _by_kernel(self, info) if make is None else make(self, info)
+
+    def weight(self, info: VNodeInfo, name: str) -> Tensor | None:
+        """A parameter of the node, its own or a tied one. Heads that are computed as one have theirs one below another."""
+        holder = info.node.id
+        if info.tied_to is not None and name == CATALOGUE[info.node.type].tensor:
+            holder = info.tied_to
+        elif all(spec.name != name for spec in info.parameters):
+            return None
+        heads = self.network.heads.get(holder, ())
+        if heads and f"{holder}.{name}" not in self.weights:
+            return torch.cat([self.weights[f"{head}.{name}"] for head in heads])
+        return self.weights[f"{holder}.{name}"]
+
+    def needed(self, info: VNodeInfo, name: str) -> Tensor:
+        found = self.weight(info, name)
+        assert found is not None, f"{info.node.id} has no {name}"
+        return found
+
+    def vector(self, info: VNodeInfo, name: str) -> Tensor | None:
+        found = self.weight(info, name)
+        return None if found is None else found.float()
+
+
+def _embedder(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
+    table, positions = compiler.needed(info, "weight"), compiler.positions
+    if compiler.half and table.element_size() > 2 and float(table.abs().max()) <= HALF_MOST:
+        table = table.half()
+    if text(info.settings, "position_encoding") != "learned":
+        return lambda tokens: functional.embedding(tokens, table).float()
+    learned = compiler.needed(info, "position.weight").float()
+    return lambda tokens: functional.embedding(tokens, table).float() + learned[positions.rows]
+
+
+def _linear(compiler: Compiler, info: VNodeInfo) -> Function:
+    product = compiler.product(compiler.needed(info, "weight"), compiler.weight(info, "bias"))
+    if len(info.inputs[0].shape) == 2:
+        return product
+    return lambda x: product(x.flatten(0, -2)).view(*x.shape[:-1], -1)
+
+
+def _layernorm(compiler: Compiler, info: VNodeInfo) -> Function:
+    gain, bias = compiler.vector(info, "weight"), compiler.vector(info, "bias")
+    size, eps = (integer(info.settings, "dim"),), number(info.settings, "eps")
+    return lambda x: functional.layer_norm(x, size, gain, bias, eps)
+
+
+def _rmsnorm(compiler: Compiler, info: VNodeInfo) -> Function:
+    gain = compiler.vector(info, "weight")
+    size, eps = (integer(info.settings, "dim"),), number(info.settings, "eps")
+    return lambda x: functional.rms_norm(x, size, gain, eps)
+
+
+def _gelu(_: Compiler, info: VNodeInfo) -> Function:
+    return elementwise(functools.partial(functional.gelu, approximate=text(info.settings, "approximate")))
+
+
+def _swiglu(_: Compiler, __: VNodeInfo) -> Function:
+    silu = elementwise(functional.silu)
+
+    def call(x: Tensor) -> Tensor:
+        value, gate = x.chunk(2, dim=-1)
+        return value * silu(gate.contiguous())
+
+    return call
+
+
+def _reshape(_: Compiler, info: VNodeInfo) -> Function:
+    shape = info.outputs[0].shape[1:]
+    return lambda x: x.reshape(len(x), *shape)
+
+
+def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
+    settings, size = info.settings, integer(info.settings, "head_dim")
+    # A single head has fewer settings.
+    heads = integer(settings, "num_heads") if "num_heads" in settings else 1
+    narrow = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
+    scale = number(settings, "scale") if "scale" in settings else size**-0.5
+    window = integer(settings, "window") if settings.get("window") is not None else None
+    if window is not None and window >= compiler.context:
+        window = None
+    rotation = _rotation(compiler, info) if text(settings, "position_encoding") == "rope" else None
+
+    def parts(name: str) -> Tensor | None:
+        found = [compiler.weight(info, f"{part}.{name}") for part in "qkv"]
+        if found[0] is None:
+            return None
+        if rotation is not None:
+            found[:2] = [_paired(part, size) for part in found[:2] if part is not None]
+        return torch.cat([part.float() for part in found if part is not None])
+
+    weight = parts("weight")
+    assert weight is not None
+    gains = None
+    if (gain := compiler.vector(info, "q_norm.weight")) is not None:
+        other = compiler.vector(info, "k_norm.weight")
+        assert other is not None
+        if rotation is not None:
+            gain, other = _paired(gain, size), _paired(other, size)
+        gains = torch.cat([gain.expand(heads, size), other.expand(narrow, size)])
+    output = None
+    if (projection := compiler.weight(info, "o.weight")) is not None:
+        output = compiler.product(projection, compiler.weight(info, "o.bias"))
+    layer = compiler.kinds.get((narrow, size), 0)
+    compiler.kinds[narrow, size] = layer + 1
+    kind = list(compiler.kinds).index((narrow, size))
+    return Attention(
+        compiler.readings.setdefault(
+            (kind, heads, size, window), Reading(kind, heads, narrow, size, window, compiler.kernels.alone)
+        ),
+        layer,
+        projection=compiler.product(weight, parts("bias")),
+        gain=gains,
+        eps=_QK_EPS,
+        rotation=rotation,
+        scale=scale,
+        output=output,
+    )
+
+
+def _paired(tensor: Tensor, size: int) -> Tensor:
+    """Rows of heads in another order: those that are rotated with each other become neighbours, as complex numbers need it.
+
+    The products of queries and keys stay the same.
+    """
+    return tensor.view(-1, 2, size // 2, *tensor.shape[1:]).transpose(1, 2).reshape(tensor.shape)
+
+
+def _rotation(compiler: Compiler, info: VNodeInfo) -> Rotation:
+    settings = info.settings
+    scaling, kind, original = 1.0, "linear", 0
+    if settings.get("rope_scaling") is not None:
+        scaling, kind = number(settings, "rope_scaling"), text(settings, "rope_type")
+        original = integer(settings, "rope_original_len") if settings["rope_original_len"] is not None else 0
+    key = (integer(settings, "head_dim"), number(settings, "rope_theta"), scaling, kind, original)
+    if key not in compiler.rotations:
+        cos, sin = angles(compiler.context, *key, torch.float32)
+        compiler.rotations[key] = Rotation(torch.complex(cos, sin).squeeze(1))
+    return compiler.rotations[key]
+
+
+def _by_kernel(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
+    """The arithmetic of the catalogue, for one row at a time, because its results may depend on the number of rows."""
+    kind = CATALOGUE[info.node.type]
+    names = {spec.name for spec in info.parameters} | ({kind.tensor} if info.tied_to is not None else set())
+    weights = {name: compiler.needed(info, name).float() for name in names}
+    context = Call(vnode=info.node.id, settings=info.settings)
+
+    def call(*inputs: Tensor) -> Tensor:
+        rows = [
+            kind.kernel(LIBRARY, tuple(part.unsqueeze(1) for part in parts), weights, context)[0]
+            for parts in zip(*(torch.split(x, 1) for x in inputs), strict=True)
+        ]
+        return torch.cat(rows).squeeze(1)
+
+    return call
+
+
+_MAKERS: Final[Mapping[str, Callable[[Compiler, VNodeInfo], Callable[..., Tensor]]]] = {
+    "embedder": _embedder,
+    "linear": _linear,
+    "layernorm": _layernorm,
+    "rmsnorm": _rmsnorm,
+    "attention": _attention,
+    "attention_head": _attention,
+    "gelu": _gelu,
+    "swiglu": _swiglu,
+    "reshape": _reshape,
+    "relu": lambda _compiler, _info: torch.relu,
+    "silu": lambda _compiler, _info: elementwise(functional.silu),
+    "tanh": lambda _compiler, _info: elementwise(torch.tanh),
+    "sigmoid": lambda _compiler, _info: elementwise(torch.sigmoid),
+    "softmax": lambda _compiler, _info: functools.partial(torch.softmax, dim=-1),
+    "scale": lambda _compiler, info: functools.partial(torch.mul, other=number(info.settings, "factor")),
+    "add": lambda _compiler, _info: lambda *inputs: functools.reduce(operator.add, inputs),
+    "multiply": lambda _compiler, _info: lambda *inputs: functools.reduce(operator.mul, inputs),
+    "stack": lambda _compiler, info: (
+        lambda *inputs: torch.cat(inputs, dim=integer(info.settings, "axis") % len(info.outputs[0].shape))
+    ),
+}

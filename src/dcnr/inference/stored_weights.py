@@ -1,0 +1,59 @@
+"""The weights of a model in the files of its VNodes, of which one is in memory at a time."""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+
+from torch import Tensor
+
+from dcnr.compute.state_object import read_weights
+from dcnr.ids import VNodeId
+from dcnr.model.network import Network
+from dcnr.model.rewrite import as_nodes
+
+_Rows = tuple[int, int] | None
+"""First and last row of a part of a tensor; ``None`` = all of it."""
+
+
+class StoredWeights(Mapping[str, Tensor]):
+    """By ``<node id>.<name>``, under the keys of the model's file. Raises ``ValueError`` and ``OSError`` for files that cannot be used."""
+
+    def __init__(
+        self, trained: Network, files: Mapping[VNodeId, str], on_progress: Callable[[float], None] = lambda share: None
+    ) -> None:
+        """``trained``: the form to whose VNodes the files belong. ``on_progress`` is called with the share of the files that were read."""
+        self._network, self._files = trained, files
+        self._on_progress = on_progress
+        self._seen: set[VNodeId] = set()
+        self._places: dict[str, tuple[VNodeId, str, _Rows]] = {}
+        for vnode, info in trained.vnodes.items():
+            for spec in info.parameters:
+                whole: _Rows = None
+                for node, rows in as_nodes(trained, vnode, spec, whole, lambda _, first, last: (first, last)):
+                    self._places[f"{node}.{spec.name}"] = vnode, spec.name, rows
+        self._read: tuple[VNodeId | None, Mapping[str, Tensor]] = None, {}
+
+    def __getitem__(self, key: str) -> Tensor:
+        vnode, name, rows = self._places[key]
+        if self._read[0] != vnode:
+            self._read = None, {}
+            self._read = vnode, self._tensors(vnode)
+            self._seen.add(vnode)
+            self._on_progress(len(self._seen) / len(self._files))
+        tensor = self._read[1][f"param.{name}"]
+        return tensor if rows is None else tensor[slice(*rows)]
+
+    def _tensors(self, vnode: VNodeId) -> Mapping[str, Tensor]:
+        if vnode not in self._files:
+            raise ValueError(f"the weights of VNode {vnode} are missing")
+        expected = {f"param.{p.name}": (p.dtype, p.shape) for p in self._network.vnodes[vnode].parameters}
+        with Path(self._files[vnode]).open("rb") as file:
+            return read_weights(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)), expected)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._places)
+
+    def __len__(self) -> int:
+        return len(self._places)

@@ -1,0 +1,28 @@
+"""Refuses questions that cannot be answered, before anything is computed for them."""
+
+from __future__ import annotations
+
+from dcnr.config import Limits
+from dcnr.errors import UsageError
+from dcnr.protocol.inference import RANGES, Ask
+
+
+def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
+    """``context``: longest text. ``vocabulary``: number of tokens that the model reads. Raises :class:`UsageError` with the first obstacle."""
+    length = len(ask.prompt) - ask.given + ask.max_tokens
+    values = ((name, getattr(ask.sampling, name), possible) for name, possible in RANGES.items())
+    obstacles = (
+        (not ask.prompt, "the prompt is empty: it needs at least one token"),
+        (not 0 <= ask.given < max(len(ask.prompt), 1), "the given tokens must be the end of the prompt, after at least one other"),
+        (ask.max_tokens < ask.given, f"max_tokens is {ask.max_tokens}, expected at least the {ask.given} tokens that are given"),
+        (not 0 <= ask.min_tokens <= ask.max_tokens, f"min_tokens is {ask.min_tokens}, expected 0 to max_tokens"),
+        (length > context, f"prompt and answer may have {context} tokens together, found {length}"),
+        (ask.prompt and not 0 <= min(ask.prompt) <= max(ask.prompt) < vocabulary, f"the prompt has tokens outside the model's vocabulary of {vocabulary}"),
+        # Not a number is in no range.
+        *((not least <= value <= most, f"{name} is {value}, expected {least:.10g} to {most:.10g}") for name, value, (least, most) in values),
+        (len(ask.stop) > limits.answer_stops, f"{len(ask.stop)} tokens end the answer, expected at most {limits.answer_stops}"),
+        (ask.logprobs > limits.answer_logprobs, f"logprobs is {ask.logprobs}, expected at most {limits.answer_logprobs}"),
+    )  # fmt: skip
+    for found, reason in obstacles:
+        if found:
+            raise UsageError(reason)

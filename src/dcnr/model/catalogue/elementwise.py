@@ -1,0 +1,156 @@
+"""Functions of single elements or of the last axis: activations, dropout, scale."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dcnr.model.node_type import (
+    Call,
+    Example,
+    Inputs,
+    Key,
+    Library,
+    Mismatch,
+    NodeType,
+    Settings,
+    Tensor,
+    Tensors,
+    TensorSpec,
+    Weights,
+    along_last,
+    always,
+    expect_float,
+    kept_copies,
+    number,
+    per_element,
+    same_shape,
+    text,
+)
+
+
+def _softmax_shape(settings: Settings, inputs: Inputs) -> Inputs:
+    expect_float(settings, inputs[0])
+    if not inputs[0].shape:
+        raise Mismatch(f"found input {inputs[0]}, expected [.., n]")
+    return inputs
+
+
+def _swiglu_shape(settings: Settings, inputs: Inputs) -> Inputs:
+    (found,) = inputs
+    expect_float(settings, found)
+    if not found.shape or found.shape[-1] % 2:
+        raise Mismatch(f"found input {found}, expected [.., 2 n]")
+    return (TensorSpec(shape=(*found.shape[:-1], found.shape[-1] // 2), dtype=found.dtype),)
+
+
+def _swiglu(lib: Library, inputs: Tensors, _weights: Weights, _call: Call) -> Tensors:
+    """Value first: x[:n] * silu(x[n:]) (Shazeer, 2020)."""
+    value, gate = inputs[0].chunk(2, dim=-1)
+    return (value * lib.functional.silu(gate),)
+
+
+def _dropout(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
+    rate = number(call.settings, "rate")
+    if not call.training or rate == 0.0:
+        return (inputs[0],)
+    return (inputs[0] * lib.dropout_mask(call, inputs[0], rate),)
+
+
+_SAME = "[..] -> [..]"
+
+
+def _activation(name: str, purpose: str, flops: int, function: Callable[[Library, Tensor], Tensor]) -> NodeType:
+    """A function of single elements without settings."""
+    return NodeType(
+        name=name,
+        purpose=purpose,
+        shapes=_SAME,
+        shape=same_shape,
+        kernel=lambda lib, inputs, _weights, _call: (function(lib, inputs[0]),),
+        by_position=always,
+        examples=(Example(),),
+        flops=per_element(flops),
+    )
+
+
+TYPES = (
+    _activation("relu", "max(x, 0), element by element.", 1, lambda lib, x: lib.functional.relu(x)),
+    NodeType(
+        name="gelu",
+        purpose="x times the normal distribution function of x (Hendrycks and Gimpel, 2016).",
+        shapes=_SAME,
+        keys=(
+            Key(
+                name="approximate",
+                kind="str",
+                default="none",
+                choices=("none", "tanh"),
+                about="`tanh` uses an approximation.",
+            ),
+        ),
+        shape=same_shape,
+        kernel=lambda lib, inputs, _weights, call: (
+            lib.functional.gelu(inputs[0], approximate=text(call.settings, "approximate")),
+        ),
+        by_position=always,
+        examples=(Example(), Example(config={"approximate": "tanh"})),
+        flops=per_element(8),
+    ),
+    _activation("silu", "x * sigmoid(x), element by element.", 8, lambda lib, x: lib.functional.silu(x)),
+    _activation("tanh", "The hyperbolic tangent, element by element.", 8, lambda lib, x: lib.torch.tanh(x)),
+    _activation("sigmoid", "1 / (1 + exp(-x)), element by element.", 8, lambda lib, x: lib.torch.sigmoid(x)),
+    NodeType(
+        name="softmax",
+        purpose="Exponentials along the last axis, divided by their sum.",
+        shapes="[.., n] -> [.., n]",
+        shape=_softmax_shape,
+        kernel=lambda lib, inputs, _weights, _call: (lib.torch.softmax(inputs[0], dim=-1),),
+        by_position=along_last,
+        examples=(Example(),),
+        flops=per_element(10),
+    ),
+    NodeType(
+        name="swiglu",
+        purpose="Splits its last axis into value and gate: x[:n] * silu(x[n:]) (Shazeer, 2020).",
+        shapes="[.., 2 n] -> [.., n]",
+        shape=_swiglu_shape,
+        kernel=_swiglu,
+        by_position=along_last,
+        examples=(Example(),),
+        flops=per_element(5),
+        # The gate's activation.
+        kept=lambda _settings, inputs, _outputs: inputs[0].bytes // 2,
+    ),
+    NodeType(
+        name="dropout",
+        purpose="In training, sets random elements to zero and scales up the others. The mask follows from (seed, VNode, step, row).",
+        shapes=_SAME,
+        keys=(
+            Key(
+                name="rate",
+                kind="float",
+                default=0.1,
+                least=0.0,
+                below=1.0,
+                about="Share of elements that are set to zero.",
+            ),
+        ),
+        shape=same_shape,
+        kernel=_dropout,
+        by_position=always,
+        examples=(Example(config={"rate": 0.4}),),
+        flops=per_element(2),
+        kept=kept_copies(1),
+    ),
+    NodeType(
+        name="scale",
+        purpose="Multiplies its input by a constant.",
+        shapes=_SAME,
+        keys=(Key(name="factor", kind="float", required=True, about="The constant."),),
+        shape=same_shape,
+        kernel=lambda _lib, inputs, _weights, call: (inputs[0] * number(call.settings, "factor"),),
+        by_position=always,
+        examples=(Example(config={"factor": -0.3}),),
+        flops=per_element(1),
+    ),
+)

@@ -1,0 +1,185 @@
+"""Compares the node types that a network needs with those of a PNode. Other node types do not matter for a session.
+
+Both are sets of *marks*. ``linear 1`` is a type with its revision, ``prelu 1 of dcnr-prelu 1.0`` a type of a package. A
+config key or a choice that the first release lacks has a mark of its own, for example ``linear.rank``, or
+``*.optimizer=lion`` for a key of all nodes. Only networks that use it need that mark.
+
+The first release compares a single digest of the whole catalogue. Its records and PNodes contain nothing else. Such a
+digest stands for the types in :mod:`dcnr.model.released` and for the packages that were installed with them. Sessions
+that the first release can compute are still recorded with a digest alone, so that its orchestrators can read them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from itertools import combinations
+from typing import Any, Final
+
+from dcnr.model.graph import ConfigValue, json_bytes
+from dcnr.model.network import Network
+from dcnr.model.node_type import Key, NodeType
+from dcnr.model.released import RELEASED, RELEASED_TYPES
+from dcnr.model.types import CATALOGUE, COMMON_KEYS
+
+_PACKAGES_MOST: Final = 8
+"""Largest number of packages for which every combination is tried for a digest: 256 digests take 0.05 s."""
+
+
+# --- marks -------------------------------------------------------------------------------------------------
+
+
+def _type_mark(name: str, revision: int, package: str = "") -> str:
+    return f"{name} {revision}" + (f" of {package}" if package else "")
+
+
+def _key_mark(kind: str, name: str, choice: ConfigValue = None) -> str:
+    return f"{kind}.{name}" + ("" if choice is None else f"={choice}")
+
+
+def _key_marks(kind: str, keys: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
+    """Of keys with their choices."""
+    for name, choices in keys:
+        yield from [_key_mark(kind, name, choice) for choice in choices] or [_key_mark(kind, name)]
+
+
+_RELEASED_KEYS: Final = frozenset(
+    mark
+    for kind, entry in RELEASED.items()
+    for mark in _key_marks(kind, ((key["name"], key["choices"]) for key in entry["keys"]))
+)
+"""Marks that are not announced, because every PNode has them."""
+_RELEASED_MARKS: Final = frozenset(_type_mark(name, RELEASED[name]["revision"]) for name in RELEASED_TYPES)
+
+
+def _marks(kind: NodeType) -> set[str]:
+    """Of a type with its keys. Those of a package follow from its version."""
+    keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
+    return {_type_mark(kind.name, kind.revision, kind.package), *_key_marks(kind.name, keys)}
+
+
+def offered() -> tuple[str, ...]:
+    """The marks of this process, which a PNode announces."""
+    common = _key_marks("*", ((key.name, key.choices) for key in COMMON_KEYS))
+    return tuple(sorted({*common, *(mark for kind in CATALOGUE.values() for mark in _marks(kind))} - _RELEASED_KEYS))
+
+
+def needed(networks: Iterable[Network]) -> frozenset[str]:
+    """The marks that ``networks`` need, computed from this process's catalogue."""
+    found: set[str] = set()
+    for definition in (network.definition for network in networks):
+        found.add(_key_mark("*", "precision", definition.precision))
+        found.add(_key_mark("*", "param_precision", definition.param_precision or definition.precision))
+        for node in definition.nodes:
+            kind = CATALOGUE[node.type]
+            found.add(_type_mark(kind.name, kind.revision, kind.package))
+            common = {key.name: key for key in COMMON_KEYS}
+            own = {} if kind.package else {key.name: key for key in kind.keys}
+            for name, value in node.config.items():
+                for whose, keys in ((kind.name, own), ("*", common)):
+                    if name in keys:
+                        found.add(_key_mark(whose, name, value if keys[name].choices else None))
+    return frozenset(found - _RELEASED_KEYS)
+
+
+# --- the first release -------------------------------------------------------------------------------------
+
+
+def catalogue_digest(packages: Iterable[str] | None = None) -> str:
+    """sha256 of the first release's catalogue with the types of ``packages``, by default of all that are installed.
+
+    Its orchestrators compare it. It is another one as soon as a type of theirs has another revision here.
+    """
+    current = {name: CATALOGUE[name].revision for name in RELEASED_TYPES}
+    return _digest(_packages() if packages is None else packages, current)
+
+
+def _packages() -> tuple[str, ...]:
+    return tuple(sorted({kind.package for kind in CATALOGUE.values() if kind.package}))
+
+
+def _digest(packages: Iterable[str], revisions: Mapping[str, int]) -> str:
+    chosen = frozenset(packages)
+    own = [
+        {
+            "name": kind.name,
+            "aliases": list(kind.aliases),
+            "inputs": kind.inputs,
+            "orthogonalised": kind.orthogonalised,
+            "keys": [_key_description(key) for key in kind.keys],
+            "revision": kind.revision,
+            "package": kind.package,
+        }
+        for kind in CATALOGUE.values()
+        if kind.package in chosen
+    ]
+    released = [{**RELEASED[name], "revision": revisions[name]} for name in RELEASED_TYPES]
+    types = sorted([*released, *own], key=lambda kind: str(kind["name"]))
+    return hashlib.sha256(json_bytes({"common": RELEASED["*"]["keys"], "types": types})).hexdigest()
+
+
+def _key_description(key: Key) -> dict[str, Any]:
+    return {
+        "name": key.name,
+        "kind": key.kind,
+        "default": key.default,
+        "required": key.required,
+        "derived": key.derive is not None,
+        "choices": list(key.choices),
+    }
+
+
+@lru_cache(maxsize=1000)
+def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
+    """Those of the ``installed`` packages that a digest covers. None where it covers others, too, or other versions."""
+    revisions = {name: RELEASED[name]["revision"] for name in RELEASED_TYPES}
+    sizes = range(len(installed) + 1) if len(installed) <= _PACKAGES_MOST else (0, 1, len(installed))
+    for chosen in (chosen for size in sizes for chosen in combinations(installed, size)):
+        if _digest(chosen, revisions) == catalogue:
+            return frozenset(chosen)
+    return frozenset()
+
+
+def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
+    """The digest for the record of a new session, and marks if the first release could not compute it.
+
+    Its orchestrators can read a record without marks. A digest covers the packages that the network uses; where it uses
+    none it covers all, which is what PNodes of the first release have.
+    """
+    needs = needed(networks)
+    packages = {package for package in _packages() if any(mark.endswith(f" of {package}") for mark in needs)}
+    own = {mark for mark in needs if any(mark.endswith(f" of {package}") for package in packages)}
+    return catalogue_digest(packages or None), tuple(sorted(needs)) if needs - own - _RELEASED_MARKS else ()
+
+
+def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
+    """The marks that a session needs whose record has ``catalogue`` and ``node_types``.
+
+    Where a digest leaves open what the network's own types are, only those have them who announce the same digest.
+    """
+    if marks := frozenset(node_types):
+        return marks
+    covered = _covered(catalogue, _packages())
+    found: set[str] = set()
+    for type_name in {node.type for network in networks for node in network.definition.nodes}:
+        package = CATALOGUE[type_name].package
+        if type_name in RELEASED_TYPES:
+            found.add(_type_mark(type_name, RELEASED[type_name]["revision"]))
+        elif package in covered:
+            found.add(_type_mark(type_name, CATALOGUE[type_name].revision, package))
+        else:
+            found.add(catalogue)
+    return frozenset(found)
+
+
+def had(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
+    """The marks of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
+    if not catalogue:
+        return frozenset(node_types)
+    marks = set(node_types)
+    if not marks:
+        covered = _covered(catalogue, _packages())
+        marks = {mark for kind in CATALOGUE.values() if kind.package in covered for mark in _marks(kind)}
+        marks |= _RELEASED_MARKS
+    return frozenset({catalogue, *marks})

@@ -1,0 +1,73 @@
+"""Cuts a model into parts for the machines of a group, which contribute to a session as one PNode.
+
+Each machine gets consecutive units of placement, so VNodes that share a weight stay together. The machine with the most memory comes first,
+because the first unit of a language model has its embedding and its head. A cut never changes a bit.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import accumulate
+
+from dcnr.ids import VNodeId
+from dcnr.model.memory import unit_cost
+from dcnr.model.network import Network
+
+VNodes = tuple[VNodeId, ...]
+_BISECTIONS = 10
+"""They find the time of the slowest machine to a thousandth of that of the complete model."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Room:
+    """What a machine offers."""
+
+    memory_bytes: int
+    threads: int = 1
+    gflops: float = 1.0
+    """Of all threads."""
+
+
+def cut(
+    network: Network, rooms: Sequence[Room], need: Callable[[VNodes, int], int], *, balanced: bool = False
+) -> list[VNodes] | None:
+    """The VNodes of each machine, maybe none; ``None`` = they do not fit. ``need``: the bytes of VNodes with so many threads.
+
+    ``balanced``: as far as their memory allows, the machines take the same time."""
+    units = network.placement_units()
+    members = [[vnode for group in unit for vnode in network.groups[group].vnodes] for unit in units]
+    work = [0, *accumulate(unit_cost(network, unit) + 1 for unit in units)]
+    order = sorted(range(len(rooms)), key=lambda machine: -rooms[machine].memory_bytes)
+
+    def vnodes(first: int, end: int) -> VNodes:
+        return tuple(vnode for each in members[first:end] for vnode in each)
+
+    @cache
+    def fits(room: Room, first: int, end: int) -> bool:
+        return first == end or need(vnodes(first, end), room.threads) <= room.memory_bytes
+
+    def fill(time: float) -> list[VNodes] | None:
+        parts: list[VNodes] = [()] * len(rooms)
+        first = 0
+        for machine in order:
+            room = rooms[machine]
+            low, high = first, bisect_right(work, work[first] + time * room.gflops) - 1
+            end = high
+            while low < high:
+                low, high = (end, high) if fits(room, first, end) else (low, end - 1)
+                end = (low + high + 1) // 2
+            parts[machine], first = vnodes(first, low), low
+        return parts if first == len(units) else None
+
+    low, high = 0.0, (work[-1] + 1) / min(room.gflops for room in rooms)
+    best = fill(high)
+    for _ in range(_BISECTIONS if balanced and best else 0):
+        middle = (low + high) / 2
+        if (found := fill(middle)) is None:
+            low = middle
+        else:
+            best, high = found, middle
+    return best

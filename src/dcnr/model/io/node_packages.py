@@ -1,0 +1,46 @@
+"""Loads node types from installed packages, by the entry-point group ``dcnr.nodes``.
+
+An entry point refers to a :class:`~dcnr.model.node_type.NodeType` or a sequence of them. Code is never sent to other
+machines: a network with such a type only runs where the same package is installed, which the catalogue's digest shows.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable
+from dataclasses import replace
+from importlib.metadata import EntryPoint, entry_points
+
+from dcnr.errors import UsageError
+from dcnr.model.node_type import NodeType
+from dcnr.model.types import register
+
+GROUP = "dcnr.nodes"
+
+
+@functools.cache
+def install() -> None:
+    """Add every installed type to the catalogue, once per process and before any network is read.
+
+    Raises :class:`UsageError` with the name of a package whose types cannot be added.
+    """
+    register_from(entry_points(group=GROUP))
+
+
+def register_from(points: Iterable[EntryPoint]) -> None:
+    """Raises :class:`UsageError`."""
+    for point in sorted(points, key=lambda point: point.name):
+        package = "a package" if point.dist is None else f"{point.dist.name} {point.dist.version}"
+        where = f"entry point {point.name!r} of {package} in group {GROUP}"
+        try:
+            found = point.load()
+        except (ImportError, AttributeError) as error:
+            raise UsageError(f"{where}: {error}; repair or remove the package") from error
+        kinds = found if isinstance(found, list | tuple) else (found,)
+        for kind in kinds:
+            if not isinstance(kind, NodeType):
+                raise UsageError(f"{where}: found {kind!r}, expected a dcnr.model.node_type.NodeType")
+        try:
+            register(replace(kind, package=package) for kind in kinds)
+        except ValueError as error:
+            raise UsageError(f"{where}: {error}") from error

@@ -1,0 +1,80 @@
+"""Which figures describe the predictions of a network: accuracy, perplexity, and speed in tokens or in rows."""
+
+from __future__ import annotations
+
+from math import exp
+from typing import Final
+
+from dcnr.model.graph import CostSpec, Definition, Node
+from dcnr.model.network import Network
+
+TOP_K: Final = 5
+"""The usual k of a top-k accuracy."""
+CLASSES_FEW: Final = 10
+"""With at most this many classes, only the accuracy is reported by default, because a top-k accuracy says little."""
+LARGEST_EXPONENT: Final = 700.0
+"""exp overflows for larger losses."""
+
+
+def predicts_tokens(network: Network) -> bool:
+    """Whether a cost has a class as target for each position of a sequence of integers, as in a language model."""
+    sequences = {entry.shape for entry in network.definition.inputs if entry.dtype == "int64" and entry.shape}
+    return any(target.dtype == "int64" and target.shape in sequences for target in network.cost_targets())
+
+
+def is_entropy(definition: Definition) -> bool:
+    """Whether the loss is one mean cross entropy in nats, without label smoothing or z-loss: exp(loss) is a perplexity."""
+    if len(definition.costs) != 1 or definition.costs[0].weight != 1.0:
+        return False
+    (cost,) = (node for node in definition.nodes if node.id == definition.costs[0].node_id)
+    return is_plain_entropy(cost)
+
+
+def is_plain_entropy(cost: Node) -> bool:
+    """Whether a cost is the mean cross entropy, without label smoothing or z-loss."""
+    entropy = cost.type == "tied_lm_head_ce" or cost.config.get("cost_function") in ("ce", "ce_logits")
+    return entropy and not cost.config.get("label_smoothing") and not cost.config.get("z_loss")
+
+
+def perplexity(loss: float) -> float:
+    """Of a loss that :func:`is_entropy`."""
+    return exp(min(loss, LARGEST_EXPONENT))
+
+
+def classifier(network: Network) -> CostSpec | None:
+    """The cost whose accuracy is that of the network: of those that choose among classes, the first of the largest weight."""
+    costs = zip(network.definition.costs, network.cost_targets(), strict=True)
+    return max((cost for cost, target in costs if target.dtype == "int64"), key=lambda cost: cost.weight, default=None)
+
+
+def classes(network: Network, cost: CostSpec) -> int:
+    """The number of classes among which a cost chooses."""
+    info = network.vnodes[cost.node_id]
+    # A head that contains its cost also contains the logits.
+    found = info.settings.get("out_dim")
+    if isinstance(found, int):
+        return found
+    return info.inputs[0].shape[-1] if info.inputs[0].shape else 0
+
+
+def top_k(network: Network, chosen: int) -> int:
+    """The k of the network's top-k accuracy. 1 = only the accuracy is computed, 0 = there is none. ``chosen`` 0 = by default."""
+    cost = classifier(network)
+    if cost is None:
+        return 0
+    usual = TOP_K if classes(network, cost) > CLASSES_FEW and not predicts_tokens(network) else 1
+    return chosen or usual
+
+
+def top_k_problem(network: Network, chosen: int) -> str:
+    """Why ``chosen`` cannot be the k of the network's top-k accuracy, or ''."""
+    cost = classifier(network)
+    if not chosen:
+        return ""
+    if cost is None:
+        return (
+            f"found {chosen}, but model {network.definition.name!r} does not choose among classes: it has no accuracy"
+        )
+    if chosen >= (count := classes(network, cost)):
+        return f"found {chosen}, expected a number below {count}, the classes of cost {cost.name!r}"
+    return ""

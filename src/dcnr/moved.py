@@ -1,0 +1,51 @@
+"""Keeps the former names of moved modules importable, and startable with ``python -m``.
+
+Packages of node types import them (``docs/own-node-types.md``), and a process that was running during an upgrade starts its child
+processes by the names that it knows. A former name gives the same module object as the current one.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from importlib.machinery import ModuleSpec
+from types import CodeType, ModuleType
+from typing import Any
+
+MOVED = {
+    "dcnr.adapters.chat": "dcnr.gateway.chat",
+    "dcnr.adapters.torch": "dcnr.compute",
+    "dcnr.network": "dcnr.model",
+    "dcnr.wiring": "dcnr.roles.client",
+}
+"""Former name of a module or package, to its current name. Submodules follow their package."""
+_DISSOLVED = "dcnr.adapters"
+"""A former package without a successor. It is imported as an empty one, because former names lie below it."""
+
+
+class FormerNames:
+    """Import hook (finder and loader) for :data:`MOVED`. It must be first in ``sys.meta_path``, or submodules would be loaded twice."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name == _DISSOLVED:
+            return ModuleSpec(name, None, is_package=True)
+        for former, current in MOVED.items():
+            if f"{name}.".startswith(f"{former}.") and (
+                spec := importlib.util.find_spec(current + name[len(former) :])
+            ):
+                loader: Any = self
+                return ModuleSpec(name, loader, origin=spec.origin, loader_state=spec)
+        return None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: Any) -> None:
+        current: ModuleType = importlib.import_module(module.__spec__.loader_state.name)
+        sys.modules[module.__name__] = current
+
+    def get_code(self, name: str) -> CodeType | None:
+        """The code that ``python -m name`` runs."""
+        spec: Any = self.find_spec(name)
+        code: CodeType | None = spec.loader_state.loader.get_code(spec.loader_state.name)
+        return code

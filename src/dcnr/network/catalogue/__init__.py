@@ -1,1 +1,0 @@
-"""The catalogue's entries, one file per family; :mod:`dcnr.network.types` joins them."""

@@ -1,0 +1,1 @@
+"""Audits of data-parallel training: recomputation of contributors' gradient sums."""

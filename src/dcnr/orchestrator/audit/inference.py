@@ -1,0 +1,224 @@
+"""Answers of PNodes that no operator certifies, computed again by others.
+
+Clients report what these PNodes have signed. It is drawn afterwards which answers are audited, so no PNode can know it. The rule is that of
+training (:func:`dcnr.trust.verdict.decided`), and so are the consequences: quarantine, and evidence that everybody can check.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from dcnr.errors import ProtocolError
+from dcnr.flow import Asked
+from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
+from dcnr.machine import Instant
+from dcnr.membership.identity import peer_of
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.models import ServedModels
+from dcnr.orchestrator.inference.replicas import Served, Weights
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import MIN_TOKENS
+from dcnr.trust.ledger import Work
+from dcnr.trust.responses import AnswerReceipt, WrongAnswer, first_wrong
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
+
+AUDITORS_MOST = 4
+"""After so many auditors that all disagree, an audit ends without a result."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Found:
+    """What an auditor has drawn."""
+
+    receipt: AnswerReceipt
+    signed: m.Signed
+
+
+class AnswerAudits:
+    """See the module's docstring."""
+
+    def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
+        self._effects, self._auditors, self._models = effects, auditors, models
+        self._admissions = admissions
+        self._audited: set[Sha256] = set()
+        """Answers whose audits have not ended."""
+        self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
+        """What each auditor computes, and who waits for it."""
+
+    async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
+        """A client has got this answer. Raises :class:`ProtocolError` if the PNode has not signed it."""
+        effects, signed = self._effects, message.receipt
+        answer = AnswerReceipt.from_bytes(signed.body)
+        answer.check(signed, effects.verify)
+        if peer_of(signed.key) != answer.peer:  # Ids of the first release do not follow from the key.
+            key, _ = await self._admissions.member(answer.peer)
+            if key != signed.key.hex():
+                raise ProtocolError(f"PNode {answer.peer[:12]} has another key")
+        served, limits = self._models.served(answer.serving), effects.limits
+        drawn = int(effects.draw_key(), 16) < limits.answer_audit_share * 2**128
+        if (
+            drawn
+            and served is not None
+            and answer.tokens
+            and not answer.audit
+            and answer.id not in self._audited
+            and len(self._audited) < limits.answer_audits
+            and answer.peer in effects.nodes
+            and answer.peer not in effects.nodes.distrusted
+            and not self._auditors.is_trusted(answer.peer)
+        ):
+            self._audited.add(answer.id)
+            effects.flows.start(self._audit(answer, signed, served))
+        return m.AnswerReported()
+
+    def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
+        """An auditor has computed an answer, or cannot."""
+        if peer in self._asked and self._asked[peer][0] == message.answer:
+            self._asked[peer][1](message)
+
+    async def _audit(self, answer: AnswerReceipt, signed: m.Signed, served: Served) -> None:
+        nodes, is_trusted, found = self._effects.nodes, self._auditors.is_trusted, list[_Found]()
+        asked, doubted = [answer.peer], False
+        while not (
+            result := decided(
+                found,
+                lambda one: first_wrong(answer, one.receipt) >= 0,
+                lambda one, other: one.receipt.tokens == other.receipt.tokens,
+                lambda one: is_trusted(one.receipt.peer),
+            )
+        ):
+            auditor = await self._find(answer, served, asked, disputed=doubted)
+            if auditor is None:
+                break
+            asked.append(auditor)
+            if (computed := self._read(answer, auditor, await self._draw_again(auditor, signed.body))) is None:
+                continue
+            found.append(computed)
+            if not doubted and first_wrong(answer, computed.receipt) >= 0:
+                # Nobody gets answers from it until this is decided.
+                doubted = True
+                nodes.distrust(answer.peer)
+                self._models.look()
+        self._audited.discard(answer.id)
+        evidence, reason = Sha256(""), ""
+        if result == FAILED:
+            others = tuple(one.signed for one in found if first_wrong(answer, one.receipt) >= 0)
+            evidence = self._accuse(answer, signed, others, served.weights)
+        elif result == PASSED and doubted:
+            nodes.trust_again(answer.peer)
+            self._auditors.suspect(*(one.receipt.peer for one in found if first_wrong(answer, one.receipt) >= 0))
+        elif doubted:
+            self._auditors.suspect(answer.peer)
+            reason = "a trusted PNode has drawn other tokens, and nobody else could decide, so nobody was accused"
+        elif not result:
+            reason = "no trusted PNode of its serving class could compute it"
+        data = {
+            "peer": answer.peer,
+            "model": served.weights.name,
+            "result": result or UNAUDITED,
+            "auditors": [one.receipt.peer for one in found],
+            "reason": reason,
+            "evidence": evidence,
+        }
+        self._effects.emit("answer_audited", None, data)
+
+    def _accuse(
+        self, answer: AnswerReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: Weights
+    ) -> Sha256:
+        """Quarantine the PNode. Returns the id of the evidence."""
+        states = weights.manifest.states
+        wrong = WrongAnswer(
+            receipt=signed,
+            auditors=others,
+            definition=weights.definition,
+            rewrites=weights.owner.record.rewrites,
+            precision=weights.precision,
+            source=weights.owner.id,
+            states={vnode: state.sha256 for vnode, state in states.items()},
+        )
+        size_bytes = sum(state.size_bytes for state in states.values())
+        evidence = self._auditors.archive.keep_answer(wrong, weights.owner.id, size_bytes)
+        work = Work(
+            peer=answer.peer,
+            session=SessionId(f"{SERVING}{answer.id[:32]}"),
+            instance=Instance(0),
+            first=1,
+            last=1,
+            flops=0,
+            result=FAILED,
+            auditors=tuple(AnswerReceipt.from_bytes(other.body).peer for other in others),
+            evidence=evidence,
+        )
+        self._auditors.settle([work])
+        return evidence
+
+    # --- auditors -------------------------------------------------------------------------------------------
+
+    async def _find(
+        self, answer: AnswerReceipt, served: Served, asked: Sequence[PeerId], *, disputed: bool
+    ) -> PeerId | None:
+        """Wait for a PNode that has the model and computes no other audit. The first one is trusted. In a dispute it can be anybody, but of
+        another operator than those before."""
+        effects, nodes = self._effects, self._effects.nodes
+        if len(asked) > AUDITORS_MOST:
+            return None
+        operators = {nodes[peer].operator for peer in asked if peer in nodes} - {""}
+
+        def suits(peer: PeerId, node: Node) -> bool:
+            trusted = node.operator not in operators if node.operator else disputed
+            able = not answer.min_tokens or MIN_TOKENS in node.capabilities.features
+            return trusted and able and node.available and peer not in asked and peer not in nodes.distrusted
+
+        end, loading = Instant(effects.awake + effects.limits.auditor_patience_s), False
+        while True:
+            suitable = [peer for peer, node in nodes.items() if suits(peer, node)]
+            having = [peer for peer in suitable if _has(nodes[peer], answer)]
+            if free := [peer for peer in having if peer not in self._asked]:
+                return min(free, key=lambda peer: (not nodes[peer].operator, peer))
+            if effects.reached(end):
+                return None
+            if not having and not loading and self._models.served(answer.serving) is served:
+                loading = served.load_another(suitable)
+            await effects.pause(effects.limits.heartbeat_interval_s)
+
+    def _draw_again(self, auditor: PeerId, receipt: bytes) -> Asked[m.AnswerAudited | None]:
+        """``None`` = it is silent."""
+
+        def ask(then: Callable[[m.AnswerAudited | None], None]) -> None:
+            def over(reply: m.AnswerAudited | None) -> None:
+                if self._asked.get(auditor) == running:
+                    del self._asked[auditor]
+                    then(reply)
+
+            running = self._asked[auditor] = Sha256(hashlib.sha256(receipt).hexdigest()), over
+            self._effects.send(auditor, m.AuditAnswer(receipt=receipt))
+            self._effects.after(self._effects.limits.audit_silence_s, lambda: over(None))
+
+        return Asked(ask)
+
+    def _read(self, answer: AnswerReceipt, auditor: PeerId, reply: m.AnswerAudited | None) -> _Found | None:
+        """``None`` = the auditor has not computed this answer."""
+        if reply is None or not reply.receipt:
+            return None
+        signed = reply.receipt[0]
+        try:
+            receipt = AnswerReceipt.from_bytes(signed.body)
+            receipt.check(signed, self._effects.verify)
+        except ProtocolError:
+            return None
+        same = receipt.serving_class == answer.serving_class and len(receipt.tokens) == len(answer.tokens)
+        belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, answer.id, answer.vocabulary)
+        return _Found(receipt=receipt, signed=signed) if same and belongs else None
+
+
+def _has(node: Node, answer: AnswerReceipt) -> bool:
+    """Whether it has the model, and draws the same tokens."""
+    return any(
+        (state.serving, state.serving_class, state.state) == (answer.serving, answer.serving_class, "ready")
+        for state in node.servings
+    )

@@ -1,0 +1,1 @@
+"""Audits of pipeline-parallel training: sampled recomputation of a stage's steps, and twins that compute every step."""

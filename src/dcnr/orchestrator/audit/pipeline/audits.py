@@ -1,0 +1,319 @@
+"""The audits of one session: from the receipts of its hosts to what follows from a wrong result.
+
+When all hosts have accounted for an interval, its receipts are stored. Only then is it drawn who is audited, and the audited part is
+computed again by another PNode.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from dcnr.errors import ProtocolError
+from dcnr.ids import PeerId, VNodeId
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.findings import Findings
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
+from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
+from dcnr.orchestrator.audit.pipeline.intervals import Intervals
+from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
+from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.orchestrator.steps.commits import RestorePoint
+from dcnr.protocol import messages as m
+from dcnr.trust.draws import Draw
+from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
+from dcnr.trust.ledger import Work
+from dcnr.trust.receipts import Account, ways
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, answers, is_withheld
+
+
+class Audits:
+    """See the module's docstring. Without a community there are no receipts, and nothing happens here."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._effects = context.effects
+        self._auditors = context.auditors
+        self._log = context.log
+        self._session = context.session
+        self._checks = Checks(context)
+        self._findings = Findings(context)
+        self._intervals = intervals = Intervals(context, self._checks, self._audit_next)
+        self._verdicts = Verdicts(context, lambda: intervals.ended)
+        self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
+        self.decide = self._disagreements.decide
+        self.leave_out = self._findings.leave_out
+        marks = context.marks
+        marks.on_kept, marks.needed, marks.urgent = intervals.kept, intervals.states_of, intervals.is_full
+        marks.keeps_commit(
+            lambda step: any(base.step == step for base in intervals.bases()) or context.session.keeps(step)
+        )
+
+    @property
+    def wanted(self) -> bool:
+        """Whether hosts are to give receipts."""
+        return self._context.wanted
+
+    @property
+    def wrong(self) -> set[PeerId]:
+        """PNodes without which the session continues."""
+        return self._findings.wrong
+
+    @property
+    def busy(self) -> bool:
+        """Whether an interval is not settled."""
+        return bool(self._intervals.unsettled())
+
+    def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
+        """A placement starts from a state. If its hosts were taken over, it is unknown what the previous owner has settled:
+        ``taken_over`` are the states from which steps can be computed again."""
+        self._intervals.kept(start)  # The steps before it count, although their placement has ended.
+        self._disagreements.end()
+        self._intervals.begin(start, taken_over)
+        if taken_over:
+            for spot in self._log.fold.placement.values():
+                self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
+
+    def end(self) -> None:
+        """The session has ended, or another orchestrator owns it."""
+        self._disagreements.end()
+        self._intervals.end()
+        self._auditors.stop(self._context.id)
+
+    # --- what hosts say -------------------------------------------------------------------------------------
+
+    def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.receipt_checks.Checks.closed`."""
+        if self.wanted:
+            self._checks.closed(step, scale, norms)
+
+    def done(self, step: int, losses: Mapping[VNodeId, tuple[float, ...]]) -> None:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.receipt_checks.Checks.done`."""
+        if self.wanted:
+            self._checks.done(step, losses)
+
+    def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.receipt`."""
+        account = self._intervals.receipt(peer, message)
+        if account is not None:
+            for stored in self._intervals.stored_before(peer, message.step):
+                self.contradicts(peer, stored)
+            self._audit_next()
+            self._disagreements.look_again()
+        return account
+
+    def late_receipt(self, peer: PeerId, message: m.Receipt) -> None:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.late_receipt`."""
+        if self._intervals.late_receipt(peer, message):
+            self._audit_next()
+
+    def contradicts(self, peer: PeerId, message: m.Stored) -> bool:
+        """Whether a host has stored another state than the one that it had computed. Nobody may start from that."""
+        receipt = self._intervals.contradicted(peer, message)
+        if receipt is None:
+            return False
+        if peer in self.wrong:
+            return True  # The session is about to continue without it.
+        interval = self._intervals.up_to(message.step)
+        interval.first = message.step
+        if message.statement:
+            self._findings.accuse_of_storing(interval, peer, receipt, message.statement)
+        self._auditors.settle([self._findings.work(interval, peer, peer, FAILED)])
+        reason = f"PNode {peer[:12]} has stored another state of VNode {message.vnode} than it had computed"
+        self._session.wrong(self._findings.proven(interval, peer, message.step, reason))
+        return True
+
+    def unusual(self, peer: PeerId, message: m.Unusual) -> None:
+        """Audit a host more often whose tensors have changed in an unusual way, and also the one that says so: who accuses others
+        without a reason is checked as much as they are."""
+        fold, suspected = self._log.fold, self._intervals.suspected
+        hosts = {peer: peer for peer in fold.spots().values()} | {spot.peer: host for host, spot in fold.twins.items()}
+        if not self.wanted or message.instance != fold.instance or peer not in hosts:
+            return
+        segments = self._context.segments(fold)
+        way = message.edge, message.direction
+        senders = [host for host in fold.spots().values() if way in ways(host, segments)[1]]
+        if not senders or way not in ways(hosts[peer], segments)[0] or senders[0] in suspected:
+            return
+        sender = senders[0]
+        suspected |= {sender, peer}
+        self._auditors.suspect(sender, peer)
+        data = {"peer": sender, "by": peer, "edge": message.edge, "step": message.step, "reason": message.reason}
+        self._effects.emit("suspected", self._context.id, data)
+
+    def report(self, peer: PeerId, message: m.Message) -> bool:
+        """Handle the report that a tensor has arrived twice with different bytes; ``False`` = it is another one. Either who has sent it
+        lies or the PNode that says so."""
+        if not self.wanted or not isinstance(message, m.TaskFailed) or message.cause != "divergence":
+            return False
+        fold = self._log.fold
+        sender = fold.placement.get(message.vnode)
+        if sender is not None and sender.peer != peer and self._session.running:
+            self._findings.blame(fold, sender.peer, peer)
+            base = self._intervals.up_to(message.step).base
+            reason = f"PNode {peer[:12]} has reported: {message.reason}"
+            self._session.wrong(Wrong(instance=fold.instance, step=message.step, base=base, reason=reason))
+        return True
+
+    def audit_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.add_not_finite`."""
+        return self._intervals.add_not_finite(step, reporter, confirmed)
+
+    # --- an interval ----------------------------------------------------------------------------------------
+
+    def _audit_next(self) -> None:
+        if (found := self._intervals.next()) is not None:
+            self._effects.flows.start(self._audit(*found))
+
+    async def _audit(self, interval: Interval, signed: IntervalReceipts) -> None:
+        """Audit the hosts that are drawn, one after another, so that a few PNodes can audit each other."""
+        for peer in sorted(interval.hosts):
+            self._context.marks.admit(peer)
+        accounts = self._accounts(interval, signed)
+        draws = await self._auditors.draws.draw(signed)
+        if not interval.withdrawn and not self._intervals.ended:
+            audits = self._drawn(interval, signed, accounts, draws)
+            while audits and (interval.reporter is None or interval.wrong is None):
+                audit = audits.pop()
+                self._decided(audit, await self._verdicts.of_host(audit))
+        self._over(interval, signed)
+
+    def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
+        """What the hosts have signed. Those whose receipts are invalid are left out."""
+        segments = self._context.segments(interval.fold)
+        found: dict[PeerId, tuple[Account, ...]] = {}
+        for peer, host in interval.hosts.items():
+            try:
+                accounts = signed.accounts(peer, host.incarnation, self._effects.verify)
+                self._checks.check(interval, peer, accounts, peer, segments)
+                if peer in self._intervals.first_hosts:
+                    self._checks.check_reports(peer, accounts)
+            except ProtocolError as error:
+                self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
+                interval.checked.pop(peer, None)
+                if peer in signed.receipts:  # No honest PNode signs this.
+                    interval.results[peer] = WITHHELD, ()
+                    reason = f"PNode {peer[:12]} has given an invalid receipt"
+                    self._wrong(interval, self._findings.proven(interval, peer, interval.first, reason))
+                else:
+                    self._wrong(interval, self._findings.not_shown(interval, peer))
+                continue
+            found[peer] = tuple(accounts)
+            interval.checked[peer] = accounts[-1].id
+        for number, step in enumerate(interval.steps):
+            if different := contradictions({peer: accounts[number] for peer, accounts in found.items()}):
+                self._wrong(interval, self._findings.contradiction(interval, step, different))
+                return {}
+        return found
+
+    def _drawn(
+        self,
+        interval: Interval,
+        signed: IntervalReceipts,
+        accounts: Mapping[PeerId, tuple[Account, ...]],
+        draws: Sequence[Draw],
+    ) -> list[Audit]:
+        """The audits of those that were drawn; the last one comes first."""
+        audits, reporter = [], interval.reporter
+        if reporter is not None:
+            self._compare_with_report(interval, accounts, reporter)
+        for peer, host in interval.hosts.items():
+            twin = interval.fold.twins.get(peer)
+            if peer in accounts and twin is not None and twin == self._log.fold.twins.get(peer):
+                interval.results[peer] = PASSED, (twin.peer,)
+                continue
+            # Together, all draws hit it as often as one alone would.
+            rate = 1.0 - (1.0 - self._auditors.rate(peer)) ** (1 / len(draws)) if reporter is None else 1.0
+            drawn = any(draw.share(peer) < rate for draw in draws)
+            if drawn and peer in accounts and not interval.obstacle:
+                audits.append(self._verdicts.audit(interval, host, accounts[peer], signed.receipts[peer], draws))
+                continue
+            self._findings.unproven.setdefault(peer, interval.first)
+            if drawn and peer in accounts:
+                interval.obstacles[peer] = interval.obstacle
+                self._findings.report(interval, peer, UNAUDITED)
+        if reporter is not None:
+            audits.sort(key=lambda audit: audit.host.peer == reporter)
+        return audits
+
+    def _compare_with_report(
+        self, interval: Interval, accounts: Mapping[PeerId, tuple[Account, ...]], reporter: PeerId
+    ) -> None:
+        """A host that has reported numbers which are not finite must have signed them."""
+        whole = accounts.keys() == interval.hosts.keys() and reporter in self._intervals.first_hosts
+        if whole and self._checks.is_finite([found[-1] for found in accounts.values()]):
+            interval.results[reporter] = WITHHELD, ()
+            reason = f"PNode {reporter[:12]} has reported numbers that are not finite, and has signed others"
+            self._wrong(interval, self._findings.proven(interval, reporter, interval.kept.step, reason))
+
+    def _decided(self, audit: Audit, result: str) -> None:
+        interval, outcomes, peer = audit.interval, audit.outcomes, audit.host.peer
+        without = [outcome.auditor for outcome in outcomes if outcome.withheld]
+        waited = [outcome.auditor for outcome in outcomes if outcome.withheld or outcome.late]
+        if result in (WITHHELD, UNAUDITED) and is_withheld(outcomes) and self._auditors.may_blame(peer, waited):
+            self._wrong(interval, self._findings.not_shown(interval, peer))
+            if self._effects.nodes.is_lost(peer, audit.host.incarnation):
+                result = UNAUDITED  # It was restarted, which is no fault.
+        elif result == UNAUDITED and (without or is_withheld(outcomes)):
+            # Only one PNode could audit it, or only strangers, so it is unknown who is to blame.
+            self._auditors.suspect(peer, *waited)
+            if self._auditors.may_blame(peer, without):
+                interval.not_shown.add(peer)
+        auditors = tuple(outcome.auditor for outcome in outcomes if outcome.accounts)
+        step = next((step for o in outcomes if (step := first_difference(audit.accounts, o.accounts))), 0)
+        if result == FAILED:
+            self._findings.accuse(audit, peer, step, audit.receipts, outcomes)
+        else:
+            self._auditors.archive.discard(outcomes)
+        if result == UNAUDITED and audit.obstacle:
+            if (found := self._findings.undecided(audit, step)) is not None:
+                self._wrong(interval, found)
+            else:
+                interval.obstacles[peer] = audit.obstacle
+        self._findings.report(interval, peer, result, auditors, outcomes)
+        interval.answers += answers(outcomes)
+        interval.results[peer] = result, auditors
+        if result == FAILED:
+            names = " and ".join(auditor[:12] for auditor in auditors)
+            reason = f"PNode {peer[:12]} computed a wrong result, as PNodes {names} have found"
+            self._wrong(interval, self._findings.proven(interval, peer, step, reason))
+        if result != PASSED:
+            self._findings.unproven.setdefault(peer, interval.first)
+
+    def _wrong(self, interval: Interval, found: Wrong) -> None:
+        """Report it when the interval is over, so that its audits are not stopped."""
+        interval.wrong = interval.wrong or found
+
+    def _over(self, interval: Interval, signed: IntervalReceipts) -> None:
+        """The interval is settled."""
+        intervals, confirms = self._intervals, interval.reporter is not None
+        intervals.current = None
+        self._auditors.draws.over(signed, interval.answers)
+        works = self._works(interval, signed)
+        if interval.withdrawn or confirms:  # The same steps are computed again, and are settled later.
+            works = [work for work in works if work.peer in interval.results]
+        elif interval.wrong is None:  # Otherwise the session returns to the base, which the hosts would delete.
+            intervals.settle(interval.kept.step, interval.hosts)
+        self._auditors.settle(works)
+        if interval.wrong is not None:
+            self._session.wrong(interval.wrong)
+        elif confirms and not interval.withdrawn and not intervals.ended:
+            interval.confirmed(all(interval.results.get(host, ("",))[0] == PASSED for host in interval.hosts))
+        self._session.settled()
+        self._audit_next()
+
+    def _works(self, interval: Interval, signed: IntervalReceipts) -> list[Work]:
+        """What each host, and each twin that agreed with it, has done."""
+        twins = {
+            peer: auditors[0]
+            for peer, (_, auditors) in interval.results.items()
+            if peer in interval.fold.twins and auditors
+        }
+        found = []
+        for host in interval.hosts:
+            lost = self._effects.nodes.is_lost(host, interval.hosts[host].incarnation)
+            unaudited = UNAUDITED if host in signed.receipts or lost else WITHHELD
+            result, auditors = interval.results.get(host, (unaudited, ()))
+            found.append(self._findings.work(interval, host, host, result, auditors))
+            if host in twins:
+                found.append(self._findings.work(interval, host, twins[host], result, (host,)))
+        return found

@@ -1,0 +1,192 @@
+"""What follows when a host and its twin have signed different results of a step. See :mod:`dcnr.orchestrator.audit.pipeline.twins`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from dcnr.errors import ProtocolError
+from dcnr.flow import Asked
+from dcnr.ids import PeerId
+from dcnr.machine import Instant
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.findings import Findings
+from dcnr.orchestrator.audit.pipeline.audit import Interval, Wrong
+from dcnr.orchestrator.audit.pipeline.intervals import Intervals
+from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
+from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.trust.intervals import contradictions, first_difference
+from dcnr.trust.receipts import Account, ways
+from dcnr.trust.verdict import FAILED, WITHHELD, Outcome, answers
+
+RETURNS = PeerId("")
+"""The session returns to a state before the step, or it has ended."""
+
+
+class Disagreements:
+    """See the module's docstring."""
+
+    def __init__(
+        self, context: Context, checks: Checks, findings: Findings, intervals: Intervals, verdicts: Verdicts
+    ) -> None:
+        self._context = context
+        self._effects = context.effects
+        self._auditors = context.auditors
+        self._session = context.session
+        self._checks = checks
+        self._findings = findings
+        self._intervals = intervals
+        self._verdicts = verdicts
+        self._placement = 0
+        """Counts placements. What was found about older ones is ignored."""
+        self._wake: Callable[[None], None] = _nothing
+
+    def end(self) -> None:
+        """The placement has ended."""
+        self._placement += 1
+        self.look_again()
+
+    def look_again(self) -> None:
+        """Somebody has signed something, or the time for it is over."""
+        wake, self._wake = self._wake, _nothing
+        wake(None)
+
+    def _wait(self, then: Callable[[None], None]) -> None:
+        self._wake = then
+
+    async def decide(self, host: PeerId, twin: PeerId, step: int, patience_s: float) -> PeerId:
+        """Return a twin that is wrong, without which the session continues, or :data:`RETURNS`.
+
+        ``patience_s``: how long others may take to sign what they have sent to the two."""
+        placement, until = self._placement, Instant(self._effects.awake + patience_s)
+        self._effects.after(patience_s, self.look_again)
+        while placement == self._placement:
+            decision = await self._decide(host, twin, step, is_last=self._effects.reached(until))
+            if decision is not None:
+                return decision
+            await Asked(self._wait)
+        return RETURNS
+
+    async def _decide(self, host: PeerId, twin: PeerId, step: int, *, is_last: bool) -> PeerId | None:
+        """``None`` = not yet. ``is_last``: whoever has not signed the step yet withholds its receipt."""
+        interval = self._intervals.up_to(step)
+        ours = self._signed(interval, host, host)
+        if not isinstance(ours, Outcome):
+            return ours
+        theirs = self._signed(interval, twin, host)
+        if not isinstance(theirs, Outcome):
+            return theirs
+        one, other = ours.accounts[-1], theirs.accounts[-1]
+        if one.received != other.received:
+            return await self._ask_senders(interval, {host: one, twin: other}, is_last=is_last)
+        if self._intervals.base is None:
+            return self._part(interval, host, twin, "the states from before are not known any more")
+        return await self._compute_again(interval, ours, theirs)
+
+    async def _compute_again(self, interval: Interval, ours: Outcome, theirs: Outcome) -> PeerId:
+        """Other PNodes compute the step that a host and its twin have computed from the same tensors."""
+        auditors, host, twin, placement = self._auditors, ours.auditor, theirs.auditor, self._placement
+        self._context.marks.admit(host)
+        signed = self._intervals.receipts_of(interval, (host, twin))
+        neighbour = self._effects.nodes.neighbour(host)
+        audit = self._verdicts.audit(interval, neighbour, ours.accounts, ours.receipts, ())
+        audit.draws = (await auditors.draws.draw(signed))[:1]
+
+        def is_pointless() -> bool:
+            return placement != self._placement
+
+        wrong, by = await self._verdicts.of_twins(audit, ours, theirs, is_pointless)
+        auditors.draws.over(signed, answers(audit.outcomes))
+        found = [ours, theirs, *audit.outcomes]
+        others = tuple(outcome.auditor for outcome in found if outcome.accounts and outcome.auditor != wrong)
+        if wrong and any(map(auditors.is_trusted, others)):  # Otherwise the others may lie together.
+            self._findings.accuse(audit, wrong, interval.kept.step, signed.receipts[wrong], found)
+            self._findings.report(interval, wrong, FAILED, others, found[1:])
+            auditors.settle([self._findings.work(interval, host, wrong, FAILED, others)])
+        else:
+            auditors.archive.discard(audit.outcomes)
+        if is_pointless():
+            return RETURNS
+        if not wrong:
+            return self._part(interval, host, twin, "no third PNode can compute the step")
+        right = twin if wrong == host else host
+        what = f"computed a wrong result, as PNodes {right[:12]} and {by[:12]} have found"
+        return self._dismiss(interval, wrong, host, what)
+
+    async def _ask_senders(self, interval: Interval, pair: Mapping[PeerId, Account], *, is_last: bool) -> PeerId | None:
+        """A host and its twin have received different tensors, so both may be honest. Who has sent them has signed what it sent.
+
+        ``pair``: the step of both, that of the host first. For the rest see :meth:`_decide`."""
+        fold, step, signed = interval.fold, interval.kept.step, dict(pair)
+        host, twin = pair
+        segments = self._context.segments(fold)
+        different = {way for way, hashes in pair[host].received.items() if pair[twin].received[way] != hashes}
+        senders = [peer for peer in sorted({*fold.spots().values()}) if different & ways(peer, segments)[1]]
+        # The others cannot be blamed: see :meth:`Findings.blame`.
+        paired = {peer: fold.twins[peer].peer for peer in senders if peer in fold.twins}
+        for sender, its_twin in paired.items():
+            wanted = [peer for peer in (sender, its_twin) if peer not in self._findings.wrong]
+            here = [peer for peer in wanted if self._intervals.has_signed(interval, peer)]
+            if here != wanted and not is_last:
+                return None
+            outcomes = []
+            for peer in here:
+                outcome = self._signed(interval, peer, sender)
+                if not isinstance(outcome, Outcome):
+                    return outcome
+                outcomes.append(outcome)
+            if len(outcomes) == 2 and (first := _first_difference(*outcomes)):
+                return await self._decide(sender, its_twin, first, is_last=is_last)  # This proves who of them is wrong.
+            if sender in here:
+                signed[sender] = outcomes[0].accounts[-1]
+        if differences := contradictions(signed, silent={twin}):
+            self._session.wrong(self._findings.contradiction(interval, step, differences))
+            return RETURNS
+        withheld = [peer for peer in paired if peer not in signed]
+        for peer in withheld:
+            self._findings.doubt(peer, fold.instance)
+        self._auditors.suspect(host, twin, *senders)
+        names = " and ".join(peer[:12] for peer in withheld or senders)
+        reason = f"PNodes {host[:12]} and {twin[:12]} have received different tensors, and it is unknown what {names} has sent"
+        self._session.wrong(Wrong(instance=fold.instance, step=step, base=interval.base, reason=reason))
+        return RETURNS
+
+    def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> Outcome | PeerId:
+        """What a host or its twin has signed. If it is invalid, the session continues without the PNode: see :meth:`decide`."""
+        fold, signed = interval.fold, self._intervals.receipts_of(interval, (peer,))
+        spots = {spot.peer: spot for spot in (*fold.placement.values(), *fold.twins.values())}
+        try:
+            accounts = signed.accounts(peer, spots[peer].incarnation, self._effects.verify)
+            self._checks.check(interval, peer, accounts, host, self._context.segments(fold))
+        except ProtocolError as error:
+            self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
+            self._auditors.settle([self._findings.work(interval, host, peer, WITHHELD)])
+            return self._dismiss(interval, peer, host, "has given an invalid receipt")
+        return Outcome(auditor=peer, accounts=tuple(accounts), receipts=tuple(signed.receipts[peer]))
+
+    def _dismiss(self, interval: Interval, wrong: PeerId, host: PeerId, what: str) -> PeerId:
+        """Continue without a PNode. Others have only used its results if it is the host."""
+        self._findings.wrong.add(wrong)
+        if wrong != host:
+            self._session.use_again_later()
+            return wrong
+        reason = f"PNode {wrong[:12]} {what}"
+        self._session.wrong(self._findings.proven(interval, wrong, interval.kept.step, reason))
+        return RETURNS
+
+    def _part(self, interval: Interval, host: PeerId, twin: PeerId, why: str) -> PeerId:
+        """Nobody can say which of the two is wrong."""
+        self._findings.part(host, twin)
+        reason = f"PNodes {host[:12]} and {twin[:12]} disagree, and {why}"
+        found = Wrong(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)
+        self._session.wrong(found)
+        return RETURNS
+
+
+def _first_difference(one: Outcome, other: Outcome) -> int:
+    """The first step that a host and its twin have computed from the same tensors with different results; 0 = there is none."""
+    step = first_difference(one.accounts, other.accounts)
+    number = step - one.accounts[0].step
+    return step if step and one.accounts[number].received == other.accounts[number].received else 0
+
+
+def _nothing(_: None) -> None: ...

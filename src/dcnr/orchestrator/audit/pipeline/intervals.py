@@ -1,0 +1,338 @@
+"""The intervals of a session: which steps are audited together, and what hosts have signed of them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from dcnr.errors import ProtocolError
+from dcnr.ids import Instance, PeerId, Sha256, VNodeId
+from dcnr.machine import Instant
+from dcnr.model.memory import edge_bytes
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.pipeline.audit import Interval
+from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
+from dcnr.orchestrator.steps.commits import RestorePoint
+from dcnr.protocol import messages as m
+from dcnr.session.log import Spot
+from dcnr.trust.intervals import IntervalReceipts
+from dcnr.trust.receipts import Account, ways
+from dcnr.trust.verdict import BEHIND, TRAFFIC
+
+WAITING_MOST = 2
+"""Intervals that wait for their audits. If auditors cannot keep up, the last one becomes longer, up to what hosts can keep of an interval.
+Further ones are not audited if the hosts have no space for them."""
+KEPT_INTERVALS = WAITING_MOST + 2
+"""Hosts keep what they have received in these intervals, in the one that is being audited, and in the current one."""
+
+
+class Intervals:
+    """See the module's docstring. ``added`` is called when the next interval may be complete."""
+
+    def __init__(self, context: Context, checks: Checks, added: Callable[[], None]) -> None:
+        self._context = context
+        self._effects = context.effects
+        self._log = context.log
+        self._marks = context.marks
+        self._checks = checks
+        self._added = added
+        self._commits: Sequence[RestorePoint] = ()
+        """States from before a takeover."""
+        self._placed = context.log.fold
+        """With the placement whose hosts give receipts."""
+        self.first_hosts: frozenset[PeerId] = frozenset()
+        """Its hosts when it began. Twins that have taken places since then have not reported everything about these."""
+        self._start = RestorePoint(step=0, states={})
+        """The state from which the placement has started."""
+        self._began_at = self._effects.awake
+        self._step_bytes = 0
+        """The most that one of the hosts receives from others in a step."""
+        self._filled_from: int | None = None
+        """Hosts kept what they had received since this step when the newest interval began; ``None`` = this orchestrator was not the
+        owner then."""
+        self.base: RestorePoint | None = None
+        """The newest kept state; ``None`` = nothing is audited."""
+        self._receipts: dict[PeerId, dict[int, m.Signed]] = {}
+        self._checked: dict[PeerId, Sha256] = {}
+        """The last receipt of each host that was checked."""
+        self._stored: dict[tuple[PeerId, int], dict[VNodeId, m.Stored]] = {}
+        """By host and step: states that were stored before the receipt for the step arrived."""
+        self._states: tuple[PeerId, int, Mapping[VNodeId, Sha256]] = PeerId(""), 0, {}
+        """What a host has signed of its states after a step."""
+        self.suspected: set[PeerId] = set()
+        """PNodes that were suspected since the newest kept state."""
+        self._waiting: deque[Interval] = deque()
+        self.current: Interval | None = None
+        """The interval that is being stored or audited."""
+        self.ended = False
+        """Whether the session has, or another orchestrator owns it."""
+
+    def begin(self, start: RestorePoint, taken_over: Sequence[RestorePoint]) -> None:
+        """See :meth:`~dcnr.orchestrator.audit.pipeline.audits.Audits.began`."""
+        self.ended = False
+        self._start, self.base, self._receipts, self._checked = start, None if taken_over else start, {}, {}
+        self._commits, self._placed, self._began_at = taken_over, self._log.fold, self._effects.awake
+        self._filled_from = None if taken_over else self._unsettled_from(start)
+        self._step_bytes = self._received_bytes() if self._context.wanted else 0
+        self.first_hosts = frozenset(self._placed.spots().values())
+        self._states, self._stored = (PeerId(""), 0, {}), {}
+        self.suspected.clear()
+        self._checks.forget(after=start.step)
+        if self.current is not None and self.current.kept.step > start.step:
+            self.current.withdrawn = True
+        self._waiting = deque(interval for interval in self._waiting if interval.kept.step <= start.step)
+
+    def end(self) -> None:
+        self.ended = True
+        self.base = None
+        self._waiting.clear()
+
+    # --- kept states ----------------------------------------------------------------------------------------
+
+    def unsettled(self) -> tuple[Interval, ...]:
+        """The oldest one first."""
+        return (*(() if self.current is None else (self.current,)), *self._waiting)
+
+    def bases(self) -> list[RestorePoint]:
+        """States with which auditors may begin."""
+        newest = (self.base,) if self.base is not None and self._context.wanted else ()
+        return [*(interval.base for interval in self.unsettled()), *newest]
+
+    def states_of(self, peer: PeerId) -> set[Sha256]:
+        """States that a PNode has to keep, because steps after them may be computed again."""
+        return {
+            state.sha256
+            for base in (*self.bases(), *self._context.session.rollback_targets())
+            for vnode, keepers in base.keepers.items()
+            if (state := base.states[vnode]) is not None and any(keeper.peer == peer for keeper in keepers)
+        }
+
+    def kept(self, kept: RestorePoint) -> None:
+        """The state after a step is on two PNodes or in the store, and the step is done: an interval ends."""
+        if self._log.fold.instance == self._placed.instance:
+            self._placed = self._log.fold  # A twin may have taken the place of a host.
+        if self._placed.contributed:
+            return  # Its sums were audited within their steps, and its hosts give no receipts, even if a pipeline follows.
+        spots = {spot.peer: spot for spot in self._placed.placement.values()}
+        base = self.base or self._settled_base(spots, kept.step)
+        if not self._context.wanted or self.ended or (base is not None and kept.step <= base.step):
+            return
+        self.base = kept
+        self.suspected.clear()
+        if base is None or any(peer not in self._effects.nodes for peer in spots):
+            # This orchestrator has just started.
+            self._forget(kept.step)
+            self.settle(kept.step, spots)
+            self._filled_from = kept.step
+            return
+        until = Instant(self._effects.awake + self._effects.limits.receipt_patience_s)
+        filled_from = base.step if self._filled_from is None else self._filled_from
+        self._filled_from = self._unsettled_from(base)
+        last = self._waiting[-1] if len(self._waiting) >= WAITING_MOST else None
+        longer = last is not None and last.instance == self._placed.instance and last.reporter is None
+        if last is not None and longer and (last.obstacle or not self._obstacle(last, kept.step)):
+            last.kept, last.until = kept, until
+            return
+        self._add(
+            Interval(
+                first=base.step + 1,
+                base=base,
+                kept=kept,
+                fold=self._placed,
+                hosts=self._neighbours(spots),
+                until=until,
+                step_s=self._step_s(kept.step),
+                filled_from=filled_from,
+                receipts=self._receipts,
+                checked=self._checked,
+            )
+        )
+
+    def add_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
+        """A step has numbers that are not finite, so all steps since the newest kept state are an interval. ``False`` = nobody can audit
+        it. For the others see :class:`~dcnr.orchestrator.audit.pipeline.audit.Interval`."""
+        spots = {spot.peer: spot for spot in self._log.fold.placement.values()}
+        if not self._context.wanted or self.base is None or any(peer not in self._effects.nodes for peer in spots):
+            return False
+        interval = self.up_to(step)
+        interval.until = Instant(self._effects.awake + self._effects.limits.receipt_patience_s)
+        interval.hosts = self._neighbours(spots)
+        interval.filled_from = self._unsettled_from(interval.base)
+        interval.reporter, interval.confirmed = reporter, confirmed
+        self._add(interval)
+        return True
+
+    def _add(self, interval: Interval) -> None:
+        interval.obstacle = self._obstacle(interval, interval.kept.step)
+        self._waiting.append(interval)
+        self._effects.after(self._effects.limits.receipt_patience_s, self._added)
+        self._added()
+
+    def _neighbours(self, spots: Mapping[PeerId, Spot]) -> dict[PeerId, m.Neighbour]:
+        neighbour = self._effects.nodes.neighbour
+        return {peer: replace(neighbour(peer), incarnation=spot.incarnation) for peer, spot in sorted(spots.items())}
+
+    def up_to(self, step: int) -> Interval:
+        """The steps since the newest kept state from before a step. After a takeover it is only the step itself, because older receipts may
+        be missing."""
+        # The state of the step itself may be kept already, when what its host has signed of it arrives.
+        older = [base for base in self.bases() if base.step < step]
+        base = older[-1] if older else self.base or self._start
+        return Interval(
+            first=step if self.base is None else base.step + 1,
+            base=base,
+            kept=RestorePoint(step=step, states={}),
+            until=self._effects.awake,
+            fold=self._log.fold,
+            hosts={},
+            step_s=self._step_s(step),
+            receipts=self._receipts,
+            before=_of_step(self._receipts, base.step),
+        )
+
+    def next(self) -> tuple[Interval, IntervalReceipts] | None:
+        """Begin with the next interval, if every host has accounted for it, or withholds its receipts."""
+        if self.current is not None or not self._waiting:
+            return None
+        interval = self._waiting[0]
+        complete = [peer for peer in interval.hosts if self.has_signed(interval, peer)]
+        if len(complete) < len(interval.hosts) and not self._effects.reached(interval.until):
+            return None
+        self.current = self._waiting.popleft()
+        receipts = self.receipts_of(interval, complete)
+        interval.before = _of_step(interval.receipts, interval.base.step)
+        # A commit may be complete much later than marks of later steps.
+        if interval.receipts is self._receipts and interval.reporter is None:
+            self._forget(interval.kept.step, but=self._marks.committing_step)
+        return interval, receipts
+
+    def settle(self, step: int, hosts: Collection[PeerId]) -> None:
+        """Nobody asks about the steps up to this one any more. Hosts then delete their older states, so no step after the target of a
+        rollback is settled."""
+        step = min([step, *(target.step for target in self._context.session.rollback_targets())])
+        self._checks.forget(until=step)
+        for peer in sorted({*hosts, *(twin.peer for twin in self._log.fold.twins.values())}):
+            self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.fold.epoch, step=step))
+
+    def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:
+        """After a takeover: the oldest state since which all hosts have repeated their receipts."""
+        for base in self._commits:
+            steps = range(base.step + 1, until + 1)
+            if steps and all(step in self._receipts.get(peer, ()) for peer in hosts for step in steps):
+                return base
+        return None
+
+    def _step_s(self, step: int) -> float:
+        """How long the steps up to this one have taken on average, since this orchestrator has watched their placement."""
+        steps = self._context.session.steps
+        watched_from = steps.base_step if self._commits and steps is not None else self._start.step
+        return (self._effects.awake - self._began_at) / max(1, step - watched_from)
+
+    # --- space for what hosts have received -----------------------------------------------------------------
+
+    def _unsettled_from(self, base: RestorePoint) -> int:
+        """The step since which hosts keep what they have received. ``base``: that of the newest interval."""
+        return next((interval.base.step for interval in self.unsettled()), base.step)
+
+    def _obstacle(self, interval: Interval, until: int) -> str:
+        """Why an interval that ends with this step cannot be audited: its hosts could not keep all that they had received; '' = they
+        could."""
+        if self._step_bytes * (until - interval.base.step) > self._kept_bytes:
+            return TRAFFIC
+        return BEHIND if self._step_bytes * (until - interval.filled_from) > KEPT_INTERVALS * self._kept_bytes else ""
+
+    @property
+    def _kept_bytes(self) -> int:
+        """What a host keeps of an interval."""
+        return self._effects.limits.retained_bytes // KEPT_INTERVALS
+
+    def is_full(self, step: int) -> bool:
+        """Whether the state after this step has to be kept, because the interval would become too long for an audit otherwise."""
+        if self.base is None or self._step_bytes > self._kept_bytes:
+            return False
+        after = max(self.base.step, self._marks.committing_step)
+        return self._step_bytes * (step + 1 - after) > self._kept_bytes
+
+    def _received_bytes(self) -> int:
+        """The most that one of the hosts receives from others in a step."""
+        fold, network = self._log.fold, self._context.network
+        segments = self._context.segments(fold)
+        received = (ways(peer, segments)[0] for peer in {*fold.spots().values()})
+        rows = self._context.record().recipe.batch_size
+        return rows * max((sum(edge_bytes(network, edge) for edge, _ in each) for each in received), default=0)
+
+    # --- receipts -------------------------------------------------------------------------------------------
+
+    def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
+        """Keep what a host or a twin has signed, and return it; ``None`` = it is not needed, or malformed.
+
+        They repeat their receipts to a new owner, and on new links. The first one for a step counts."""
+        settled = self._waiting[0].base if self._waiting else self.base
+        # That of the step before the oldest interval is evidence of the states from which the interval begins.
+        if not self._may_be(message.instance, message.step) or (settled is not None and message.step < settled.step):
+            return None
+        try:
+            account = Account.from_bytes(message.receipt.body)
+        except ProtocolError as error:
+            self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
+            return None
+        self._receipts.setdefault(peer, {}).setdefault(message.step, message.receipt)
+        return account
+
+    def late_receipt(self, peer: PeerId, message: m.Receipt) -> bool:
+        """Keep what a host of an earlier placement has signed: the session may move before the last receipts arrive. ``False`` = it is not
+        needed."""
+        for interval in self._waiting:
+            if interval.instance == message.instance and peer in interval.hosts and message.step in interval.steps:
+                interval.receipts.setdefault(peer, {}).setdefault(message.step, message.receipt)
+                return True
+        return False
+
+    def _may_be(self, instance: Instance, step: int) -> bool:
+        """Whether the current hosts can have computed a step."""
+        steps = self._context.session.steps
+        current = self._context.wanted and instance == self._log.fold.instance
+        return current and (steps is None or step <= steps.next_step)
+
+    def _forget(self, until: int, but: int = 0) -> None:
+        """Drop receipts before a step, except those of another one."""
+        for receipts in self._receipts.values():
+            for step in [step for step in receipts if step < until and step != but]:
+                del receipts[step]
+        self._stored = {key: stored for key, stored in self._stored.items() if key[1] >= until or key[1] == but}
+
+    def has_signed(self, interval: Interval, peer: PeerId) -> bool:
+        return all(step in interval.receipts.get(peer, ()) for step in interval.steps)
+
+    def receipts_of(self, interval: Interval, peers: Iterable[PeerId]) -> IntervalReceipts:
+        return IntervalReceipts(
+            session=self._context.id,
+            instance=interval.instance,
+            first=interval.first,
+            last=interval.kept.step,
+            receipts={peer: tuple(interval.receipts[peer][step] for step in interval.steps) for peer in peers},
+        )
+
+    def stored_before(self, peer: PeerId, step: int) -> Iterable[m.Stored]:
+        """States that a host had stored before its receipt for the step arrived."""
+        return self._stored.pop((peer, step), {}).values()
+
+    def contradicted(self, peer: PeerId, message: m.Stored) -> m.Signed | None:
+        """The receipt according to which a host had computed another state than the one that it has stored."""
+        if not self._may_be(message.instance, message.step) or message.vnode not in self._log.fold.placement:
+            return None
+        receipt = self._receipts.get(peer, {}).get(message.step)
+        if receipt is None:
+            self._stored.setdefault((peer, message.step), {})[message.vnode] = message
+            return None
+        if self._states[:2] != (peer, message.step):
+            try:
+                self._states = peer, message.step, Account.from_bytes(receipt.body).after
+            except ProtocolError:
+                return None  # The check of the interval reports it.
+        return None if self._states[2].get(message.vnode, message.sha256) == message.sha256 else receipt
+
+
+def _of_step(receipts: Mapping[PeerId, Mapping[int, m.Signed]], step: int) -> dict[PeerId, m.Signed]:
+    return {peer: found[step] for peer, found in receipts.items() if step in found}

@@ -1,0 +1,82 @@
+"""What the receipts of a session must contain, as far as it follows from its record, its network, the log and the hosts' reports."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from math import inf, isfinite
+
+from dcnr.errors import ProtocolError
+from dcnr.ids import PeerId, VNodeId
+from dcnr.model.network import Segment
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.pipeline.audit import Interval
+from dcnr.session.recipe import step_loss
+from dcnr.trust.receipts import Account, ways
+
+
+class Checks:
+    """See the module's docstring."""
+
+    def __init__(self, context: Context) -> None:
+        self._network = context.network
+        self._record = context.record
+        self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
+        """By step: the clipping factor, and the squared norms of gradients from which it follows. Steps that a previous owner has
+        closed are missing."""
+        self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
+        """By step and cost, as in :class:`~dcnr.trust.receipts.Account`; of those that were done here."""
+
+    def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
+        """The hosts are given the clipping factor of a step. Receipts must contain it, and the norms from which it follows."""
+        self._closed[step] = scale, norms
+
+    def done(self, step: int, losses: Mapping[VNodeId, tuple[float, ...]]) -> None:
+        """A step is done. Receipts must contain the losses of its microbatches, as they were reported."""
+        self._losses[step] = {cost: tuple(loss.hex() for loss in found) for cost, found in losses.items()}
+
+    def forget(self, until: int = 0, after: float = inf) -> None:
+        """Nobody asks about the steps up to ``until`` any more. Those after ``after`` are computed again."""
+        self._losses = {step: losses for step, losses in self._losses.items() if until < step <= after}
+        self._closed = {step: closed for step, closed in self._closed.items() if until < step <= after}
+
+    def check(
+        self, interval: Interval, peer: PeerId, accounts: Sequence[Account], host: PeerId, segments: tuple[Segment, ...]
+    ) -> None:
+        """Raises :class:`ProtocolError` if a PNode has left out something that belongs to its steps. ``host``: itself, or the one whose
+        twin it is; ``segments``: of the placement."""
+        received, sent = ways(host, segments)
+        states = {v for s in segments if s.host == host for v in s.states}
+        updated = {v for v in states if self._network.uses(v)}
+        costs = {self._network.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
+        microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_network
+        # Those before the first ones that arrive here are unknown: of a twin, or for a previous owner.
+        if accounts[0].previous != interval.checked.get(peer, accounts[0].previous):
+            raise ProtocolError(f"the receipt for step {accounts[0].step} does not follow the one before")
+        for account in accounts:
+            scale, _ = self._closed.get(account.step, (account.grad_scale if clipped else 1.0, {}))
+            if account.states and account.grad_scale != scale:
+                raise ProtocolError(f"the clipping factor of step {account.step} is wrong")
+            for signed, expected in ((account.received, received), (account.sent, sent)):
+                if signed.keys() != expected or any(len(hashes) != microbatches for hashes in signed.values()):
+                    raise ProtocolError(f"the receipt for step {account.step} lacks tensors")
+            if account.states.keys() != updated or account.constant.keys() != states - updated:
+                raise ProtocolError(f"the receipt for step {account.step} lacks states")
+            if account.losses.keys() != costs or any(len(found) != microbatches for found in account.losses.values()):
+                raise ProtocolError(f"the receipt for step {account.step} lacks losses")
+
+    def check_reports(self, peer: PeerId, accounts: Sequence[Account]) -> None:
+        """Raises :class:`ProtocolError` if a host has signed other losses or norms than it had reported."""
+        for account in accounts:
+            losses = self._losses.get(account.step, account.losses)
+            if any(losses[cost] != found for cost, found in account.losses.items()):
+                raise ProtocolError(f"PNode {peer} has reported other losses in step {account.step}")
+            _, norms = self._closed.get(account.step, (1.0, {}))
+            if norms and account.squares != {v: norms[v] for v in account.states if isfinite(norms[v])}:
+                raise ProtocolError(f"PNode {peer} has reported other norms of gradients in step {account.step}")
+
+    def is_finite(self, accounts: Collection[Account]) -> bool:
+        """Whether all hosts together have signed finite numbers for a step."""
+        losses = {cost: found for account in accounts for cost, found in account.losses.items()}
+        costs = self._network.definition.costs
+        total = step_loss([list(map(float.fromhex, losses[c.node_id])) for c in costs], [c.weight for c in costs])
+        return isfinite(total) and not any(account.not_finite for account in accounts)

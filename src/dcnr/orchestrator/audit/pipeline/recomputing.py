@@ -1,0 +1,278 @@
+"""One recomputation: an auditor computes a host's part of an interval again.
+
+The auditor gets the same things as the audited PNode did: the states before the first step, rows, clipping factors, and the tensors
+that other PNodes had sent, which it reads from the audited one. It never learns what that one has claimed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import replace
+
+from dcnr.errors import ProtocolError
+from dcnr.ids import AUDIT, Epoch, Instance, PeerId, SessionId, Sha256
+from dcnr.membership.identity import is_signed, may_have
+from dcnr.orchestrator.audit.pipeline.audit import Audit
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.pipeline.microbatches import Opens
+from dcnr.protocol import messages as m
+from dcnr.trust.receipts import RECEIPT, Account
+from dcnr.trust.verdict import Outcome
+
+WINDOW = 2
+"""Microbatches that are open at the auditor: one is computed while the tensors of the next one are read."""
+
+
+class Recomputation:
+    """See the module's docstring. ``then`` is called once, with the outcome."""
+
+    def __init__(
+        self,
+        *,
+        effects: Effects,
+        audit: Audit,
+        auditor: PeerId,
+        opens: Opens,
+        then: Callable[[Outcome], None],
+        doubted: int = 0,
+    ) -> None:
+        """``doubted``: the step that others have computed with another result; 0 = none. What enters it is stored as evidence."""
+        self.id = SessionId(f"{AUDIT}{effects.nonce()}")
+        self.auditor = auditor
+        self._effects = effects
+        self._audit = audit
+        self._opens = opens
+        self._then = then
+        self._over = False
+        self._keys = [
+            (step, microbatch)
+            for step in range(audit.interval.first, audit.interval.first + len(audit.accounts))
+            for microbatch in range(audit.microbatches)
+        ]
+        self._opened = 0
+        self._parts: defaultdict[tuple[int, int], set[int]] = defaultdict(set)
+        """Segments that are done with a microbatch. They are reported again on new links."""
+        self._receipts: list[m.Signed] = []
+        self._accounts: list[Account] = []
+        self._doubted = doubted
+        self._storing = doubted > 0
+        self._stored: dict[Sha256, int] = {}
+        """What the auditor has stored, with its bytes."""
+        self._waits_for: set[Sha256] = set()
+        """What it is still storing when it has finished."""
+        self._outcome: Outcome | None = None
+        self._began_at = self._heard_at = effects.awake
+        effects.send(auditor, self._ticket())
+        self._watch()
+
+    def _ticket(self) -> m.Tickets:
+        """That of the audited PNode, which the auditor replaces. The names of the others only divide the network as before."""
+        audit = self._audit
+        return replace(
+            audit.ticket,
+            session=self.id,
+            epoch=Epoch(0),
+            placement=tuple(
+                replace(
+                    place, peer=self.auditor if place.peer == audit.host.peer else PeerId(f"elsewhere {place.peer}")
+                )
+                for place in audit.ticket.placement
+            ),
+            neighbours=(),
+            window=WINDOW,
+            trained=audit.ticket.session,
+            time_to_live_s=self._effects.limits.audit_silence_s,
+            authority=(),
+            receipts=True,
+            twins=(),
+            held_back=False,
+            batched=False,
+        )
+
+    def _watch(self) -> None:
+        """Give up an auditor that is silent, or much slower than the audited PNode was."""
+        if self._over:
+            return
+        limits, now = self._effects.limits, self._effects.awake
+        most_s = limits.audit_silence_s + limits.audit_slowness * self._audit.took_s
+        silence_s, used_s = now - self._heard_at, now - self._began_at
+        if silence_s >= limits.audit_silence_s:
+            self._end(Outcome(auditor=self.auditor, reason="the auditor does not answer", late=True))
+        elif used_s >= most_s:
+            reason = (
+                f"the auditor was not ready after {used_s:.0f} s, and the session had needed {self._audit.took_s:.0f} s"
+            )
+            self._end(Outcome(auditor=self.auditor, reason=reason, late=True))
+        else:
+            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._watch)
+
+    @property
+    def session(self) -> SessionId:
+        """The audited one."""
+        return self._audit.ticket.session
+
+    def lost(self, reason: str) -> None:
+        """The auditor is gone, or the result is not wanted any more."""
+        self._end(Outcome(auditor=self.auditor, reason=reason))
+
+    def _end(self, outcome: Outcome) -> None:
+        if self._over:
+            return
+        outcome = self._outcome or outcome
+        if self._doubted:
+            outcome = replace(outcome, audit=self.id, stored=self._stored)
+        self._over = True
+        before = Instance(self._audit.interval.instance + 1)
+        self._effects.send(self.auditor, m.Withdraw(session=self.id, epoch=Epoch(0), before=before))
+        self._then(outcome)
+
+    def report(self, message: m.Message) -> None:
+        """Handle a message of the auditor about this audit."""
+        if self._over:
+            return
+        before, audit = self._progress(), self._audit
+        match message:
+            case m.TicketAnswer(accepted=accepted, reason=reason):
+                if accepted:
+                    self._doubt()
+                    self._open()
+                else:
+                    self.lost(f"the auditor cannot host it: {reason}")
+            case m.TaskAnswer(accepted=False, reason=reason):
+                self.lost(reason)
+            case m.Done(step=step, microbatch=microbatch, segment=segment):
+                number = (step - audit.interval.first) * audit.microbatches + microbatch
+                if 0 <= microbatch < audit.microbatches and 0 <= number < self._opened:
+                    self._parts[step, microbatch].add(segment)
+                    self._open()
+            case m.StepSummaries(step=step) if 0 <= step - audit.interval.first < len(audit.accounts):
+                self._effects.send(
+                    self.auditor,
+                    m.StepClose(
+                        session=self.id,
+                        epoch=Epoch(0),
+                        instance=audit.interval.instance,
+                        step=step,
+                        grad_scale=audit.accounts[step - audit.interval.first].grad_scale,
+                    ),
+                )
+            case m.TaskFailed(cause=cause, reason=reason):
+                withheld, gone = cause == "inputs", cause == "state"
+                self._end(Outcome(auditor=self.auditor, reason=reason, withheld=withheld, gone=gone))
+            case m.Receipt(receipt=receipt):
+                self._receipt(receipt)
+            case m.Stored(sha256=sha256, size_bytes=size_bytes) if self._storing:
+                self._stored[sha256] = size_bytes
+                self._end_if_stored()
+            case m.SnapshotAnswer(accepted=False) | m.SnapshotFailed():
+                self._give_up_storing()
+            case _:
+                pass  # Losses and updates say nothing that the receipts do not.
+        if self._progress() > before:
+            self._heard_at = self._effects.awake
+
+    def _progress(self) -> int:
+        """Grows with everything that the auditor has finished, but not for ever: who only repeats itself says nothing."""
+        parts = sum(min(len(parts), self._audit.segments) for parts in self._parts.values())
+        return self._opened + parts + len(self._accounts) + len(self._waits_for & self._stored.keys())
+
+    def _open(self) -> None:
+        """Give the auditor the next microbatches."""
+        if self._outcome is not None:
+            return
+        audit = self._audit
+        finished = sum(len(parts) == audit.segments for parts in self._parts.values())
+        while self._opened < min(len(self._keys), finished + WINDOW):
+            step, microbatch = self._keys[self._opened]
+            self._opened += 1
+            received = audit.accounts[step - audit.interval.first].received
+            opened = self._opens.messages(audit.interval.fold, step, microbatch).get(audit.host.peer)
+            if opened is not None:
+                self._effects.send(self.auditor, replace(opened, session=self.id, epoch=Epoch(0)))
+            if received:
+                self._effects.send(
+                    self.auditor,
+                    m.Feed(
+                        session=self.id,
+                        epoch=Epoch(0),
+                        instance=audit.interval.instance,
+                        step=step,
+                        microbatch=microbatch,
+                        tensors=tuple(
+                            m.KeptTensor(edge=edge, direction=direction, sha256=hashes[microbatch])
+                            for (edge, direction), hashes in received.items()
+                        ),
+                        keeper=audit.host.peer,
+                        addresses=audit.host.addresses,
+                        token=audit.token,
+                    ),
+                )
+
+    def _receipt(self, receipt: m.Signed) -> None:
+        """The auditor has finished a step. Its receipts are the evidence, so they are checked like those of the audited PNode."""
+        audit = self._audit
+        try:
+            account = Account.from_bytes(receipt.body)
+        except ProtocolError as error:
+            self.lost(str(error))
+            return
+        if account.step < audit.interval.first + len(self._accounts) or len(self._accounts) == len(audit.accounts):
+            return  # It was sent again on a new link, or nobody has asked for it.
+        if self._outcome is not None:
+            return  # What comes after a difference follows from it.
+        verify = self._effects.verify
+        expected = audit.accounts[len(self._accounts)]
+        whose = account.session, account.peer, account.audit, account.instance, account.step
+        wanted = expected.session, self.auditor, self.id, expected.instance, expected.step
+        if whose != wanted or not may_have(self.auditor, receipt.key) or not is_signed(receipt, RECEIPT, verify):
+            self.lost("the auditor has given an invalid receipt")
+            return
+        self._accounts.append(account)
+        self._receipts.append(receipt)
+        if len(self._accounts) == len(audit.accounts) or account.result != expected.result:
+            self._computed()
+
+    def _computed(self) -> None:
+        """The auditor has signed everything."""
+        self._finish(self._result())
+
+    def _result(self) -> Outcome:
+        return Outcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
+
+    def _finish(self, outcome: Outcome) -> None:
+        """Report it when the evidence is stored."""
+        self._outcome = outcome
+        account = self._accounts[-1]
+        # Also if the result is that of the host, because its twin may have another one.
+        if self._storing and account.step == self._doubted:
+            self._waits_for = self._entered(account)
+        self._end_if_stored()
+
+    # --- evidence -------------------------------------------------------------------------------------------
+
+    def _doubt(self) -> None:
+        """Let the auditor store what enters the doubted step."""
+        if self._doubted:
+            token = self._effects.token(f"objects/{self.id}/write")
+            step = self._doubted - 1
+            self._effects.send(self.auditor, m.SnapshotAt(session=self.id, epoch=Epoch(0), step=step, token=token))
+
+    def _entered(self, account: Account) -> set[Sha256]:
+        """Everything that has entered a step, as far as the auditor stores it."""
+        entered = {sha256 for found in (account.received, account.rows) for s in found.values() for sha256 in s}
+        if account.step == 1:
+            return entered
+        if len(self._accounts) > 1:
+            return entered | set(self._accounts[-2].states.values())
+        return entered | {sha256 for vnode, sha256 in account.given.items() if vnode in account.states}
+
+    def _end_if_stored(self) -> None:
+        if self._outcome is not None and self._waits_for <= self._stored.keys():
+            self._end(self._outcome)
+
+    def _give_up_storing(self) -> None:
+        """The verdict does not depend on it."""
+        self._storing = False
+        self._stored, self._waits_for = {}, set()
+        self._end_if_stored()

@@ -1,0 +1,249 @@
+"""Sessions whose parts are computed twice (``dcnr train --redundancy 2``).
+
+Every host of the placement has a *twin*: a PNode of another operator that gets the same tensors and computes the same, but sends
+nothing. A step counts when each host and its twin have signed the same results. If a host is lost, its twin sends what it has held
+back, and no step is computed again. If the two disagree, a third PNode decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from dcnr.flow import Flows
+from dcnr.ids import PeerId
+from dcnr.machine import Instant
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.audit.pipeline.disagreements import RETURNS
+from dcnr.orchestrator.placement.problem import Problem
+from dcnr.orchestrator.steps.hosting import Hosting
+from dcnr.protocol import messages as m
+from dcnr.session.log import Kind, Spot
+from dcnr.trust.receipts import Account
+
+
+def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerId, PeerId]) -> Problem:
+    """The same problem with pairs of PNodes in place of single ones. ``now``: the current pairs, which are kept.
+
+    A pair is as fast, and has as much memory, as the weaker of the two. PNodes of one operator are never a pair. Hosts come first, so
+    that they keep their VNodes. Two PNodes that nobody certifies may belong to the same person, so one of a pair is trusted if possible."""
+    waiting = sorted(problem.candidates, key=lambda c: (c.numeric_class, -c.gflops, c.peer))
+    pairs: dict[PeerId, PeerId] = {}
+    found = []
+    known = {c.peer: c for c in waiting}
+    chosen = [(known[p], known[twin]) for p, twin in now.items() if p in known and twin in known]
+    taken, hosts = {c.peer for pair in chosen for c in pair}, {*problem.current.values()}
+    for first in sorted(waiting, key=lambda c: c.peer not in hosts):
+        if first.peer in taken:
+            continue
+        taken.add(first.peer)
+        operator = operators.get(first.peer, "")
+        suitable = (
+            second
+            for second in waiting
+            if second.peer not in taken
+            and second.numeric_class == first.numeric_class
+            and (operator == "" or operators.get(second.peer, "") != operator)
+        )
+        twin = min(suitable, key=lambda c: (c.peer in hosts, c.trusted == first.trusted), default=None)
+        if twin is not None:
+            taken.add(twin.peer)
+            chosen.append((first, twin))
+    for one, twin in chosen:
+        pairs[one.peer] = twin.peer
+        found.append(
+            replace(
+                one,
+                gflops=min(one.gflops, twin.gflops),
+                memory_bytes=min(one.memory_bytes, twin.memory_bytes),
+                node_types=one.node_types & twin.node_types,
+                features=one.features & twin.features
+                if one.features is not None and twin.features is not None
+                else None,
+            )
+        )
+    return replace(
+        problem,
+        candidates=tuple(sorted(found, key=lambda c: c.peer)),
+        twins=pairs,
+        unpaired=0 if pairs else len(problem.candidates),
+    )
+
+
+class Twins:
+    """See the module's docstring. Without twins in the log it does nothing."""
+
+    def __init__(self, context: Context, audits: Audits, hosting: Hosting) -> None:
+        self._effects = context.effects
+        self._log = context.log
+        self._id = context.id
+        self._session = context.session
+        self._audits = audits
+        self._hosting = hosting
+        self._accounts: dict[tuple[PeerId, int], dict[PeerId, Account]] = {}
+        """By host and step: what it and its twin have signed, until it is compared."""
+        self._agreed: dict[PeerId, int] = {}
+        """The newest step up to which a host and its twin agree."""
+        self._agreed_at: dict[PeerId, Instant] = {}
+        self._waits: set[PeerId] = set()
+        """Hosts that wait for their twins, or their twins for them."""
+        self._deciding = False
+        """Whether it is being decided which of a host and its twin is wrong."""
+        self._replacing: set[PeerId] = set()
+        """Hosts and twins whose loss is being logged."""
+        self._flows = Flows(beside=context.effects.flows)
+
+    @property
+    def pairs(self) -> Mapping[PeerId, Spot]:
+        """The twin of each host. Two updaters sign nothing: :mod:`dcnr.orchestrator.data_parallel.updaters` looks after them."""
+        return {} if self._log.fold.contributed else self._log.fold.twins
+
+    def begin(self, base_step: int) -> None:
+        """A placement starts."""
+        self._flows.stop()
+        self._accounts, self._deciding, self._replacing, self._waits = {}, False, set(), set()
+        self._agreed = dict.fromkeys(self.pairs, base_step)
+        self._agreed_at = dict.fromkeys(self.pairs, self._effects.now)
+
+    def go_on_from(self, done_step: int) -> None:
+        """The session was taken over. Hosts and twins repeat what they have signed of the steps that are not settled."""
+        for host in self.pairs:
+            first = min((step for peer, step in self._accounts if peer == host), default=done_step + 1)
+            self._agreed[host] = max(self._agreed[host], min(done_step, first - 1))
+            self._compare(host)
+
+    def peers(self) -> dict[PeerId, PeerId]:
+        """The host of every twin."""
+        return {spot.peer: host for host, spot in self.pairs.items()}
+
+    def counts(self, step: int) -> bool:
+        """Whether all hosts and their twins agree about a step."""
+        return all(step <= self._agreed.get(host, step) for host in self.pairs)
+
+    def waits(self) -> bool:
+        """Whether nothing may be opened until a disagreement is decided."""
+        return self._deciding
+
+    def paired(self, problem: Problem) -> Problem:
+        operators = {peer: node.operator for peer, node in self._effects.nodes.items()}
+        return paired(problem, operators, {host: spot.peer for host, spot in self.pairs.items()})
+
+    # --- reports --------------------------------------------------------------------------------------------
+
+    def report(self, peer: PeerId, message: m.Message) -> bool:
+        """Handle a report of a twin; ``False`` = it is none."""
+        host = self.peers().get(peer)
+        steps = self._session.steps
+        if host is None:
+            return False
+        if isinstance(message, m.TaskFailed):
+            self._effects.emit("twin_failed", self._id, {"peer": peer, "reason": message.reason})
+            self.lost(peer)
+        elif isinstance(message, m.Done) and steps is not None and steps.host(message.segment) == host:
+            steps.mirrored(message.segment, message.step, message.microbatch)
+            self._session.go_on()
+        return True
+
+    def receipt(self, peer: PeerId, step: int, account: Account) -> None:
+        """A host or a twin has signed what it has computed."""
+        host = self.peers().get(peer, peer)
+        if host in self.pairs and step > self._agreed.get(host, 0):
+            self._accounts.setdefault((host, step), {}).setdefault(peer, account)
+            self._compare(host)
+
+    def _compare(self, host: PeerId) -> None:
+        """Compare what a host and its twin have signed, step by step."""
+        while not self._deciding and host in self.pairs:
+            if not self._replacing.isdisjoint((host, self.pairs[host].peer)):
+                return
+            step = self._agreed.get(host, 0) + 1
+            found = self._accounts.get((host, step), {})
+            if len(found) < 2:
+                if found and host not in self._waits:
+                    self._waits.add(host)
+                    self._flows.start(self._wait(host, step))
+                return
+            one, other = found.values()
+            if one.result != other.result:
+                self._deciding = True
+                self._effects.flows.start(self._decide(host, self.pairs[host].peer, step))
+                return
+            del self._accounts[host, step]
+            self._agreed[host], self._agreed_at[host] = step, self._effects.now
+            self._session.confirmed()
+
+    async def _wait(self, host: PeerId, step: int) -> None:
+        """Only one of the two has signed a step. If the other one needs much longer, continue without it."""
+        await self._effects.pause(self._patience_s(host))
+        self._waits.discard(host)
+        if host not in self.pairs:
+            return
+        signed = self._accounts.get((host, step), {})
+        if len(signed) == 1 and not self._deciding and step == self._agreed.get(host, 0) + 1:
+            (late,) = {host, self.pairs[host].peer} - signed.keys()
+            self._effects.emit("twin_late", self._id, {"peer": late, "step": step})
+            self.lost(late)
+        else:
+            self._compare(host)
+
+    def _patience_s(self, host: PeerId) -> float:
+        """How long to wait for what others have signed of the step after the last one about which a host and its twin agree."""
+        took_s = self._effects.now - self._agreed_at.get(host, self._effects.now)
+        return self._effects.limits.receipt_patience_s + 2 * took_s
+
+    async def _decide(self, host: PeerId, twin: PeerId, step: int) -> None:
+        """The two have signed different results."""
+        self._effects.emit("twins_disagree", self._id, {"peer": host, "twin": twin, "step": step})
+        wrong = await self._audits.decide(host, twin, step, self._patience_s(host))
+        if wrong != RETURNS:
+            self._deciding = False
+            self.lost(wrong)
+            for other in self.pairs:
+                self._compare(other)
+
+    # --- losses ---------------------------------------------------------------------------------------------
+
+    def release_leaving(self) -> None:
+        """Let hosts and twins go that leave."""
+        leaving = self._effects.nodes.is_leaving
+        for host, spot in list(self.pairs.items()):
+            if leaving(spot.peer):
+                self.lost(spot.peer)
+            elif leaving(host):
+                self.lost(host)
+
+    def lost(self, peer: PeerId) -> bool:
+        """Continue without a host or a twin; ``False`` = that is not possible. While a disagreement is not decided, nobody knows whose
+        results are right."""
+        fold, twin_of = self._log.fold, self.peers()
+        if not self._session.running or peer in self._replacing:
+            return self._session.running
+        if self._deciding or (peer not in twin_of and peer not in fold.twins) or twin_of.get(peer) in self._replacing:
+            return False
+        by = "" if peer in twin_of else fold.twins[peer].peer
+        if by and (by in self._replacing or self._effects.nodes.is_lost(PeerId(by), fold.twins[peer].incarnation)):
+            return False
+        self._replacing.add(peer)
+        self._effects.flows.start(self._replace(peer, twin_of.get(peer, peer), PeerId(by)))
+        return True
+
+    async def _replace(self, lost: PeerId, host: PeerId, by: PeerId) -> None:
+        """``by``: the twin that takes the place of ``host``; '' = the twin itself is lost."""
+        fold = self._log.fold
+        everybody = {*fold.spots().values(), *self.peers()} - {lost}
+        await self._log.written(Kind.REPLACE, lambda index: {"lost": lost})
+        if self._log.fold.instance != fold.instance or not self._session.running:
+            return
+        self._effects.emit("twin_replaced", self._id, {"lost": lost, "by": by})
+        message = m.Replaced(session=self._id, epoch=self._log.fold.epoch, instance=fold.instance, lost=lost, by=by)
+        for other in sorted(everybody):
+            self._effects.send(other, message)
+        self._hosting.replaced.add(lost)
+        if self._effects.nodes.usable(lost) is not None:
+            self._hosting.withdraw(lost)
+        if (steps := self._session.steps) is not None:
+            steps.unmirror(host, by)
+        self._session.replaced(lost)
+        self._session.confirmed()
+        self._session.go_on()

@@ -1,0 +1,150 @@
+"""Lets auditors compute a part of an interval again, one after another, until it is known whose result is right."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from math import isfinite
+
+from dcnr.ids import PeerId
+from dcnr.orchestrator.audit.auditors import LATE_MOST, Wanted
+from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Receiver
+from dcnr.orchestrator.steps.tickets import tickets
+from dcnr.protocol import messages as m
+from dcnr.protocol.messages import Direction
+from dcnr.session.log import Base
+from dcnr.trust.draws import Draw
+from dcnr.trust.intervals import first_difference
+from dcnr.trust.receipts import Account, Way
+from dcnr.trust.tolerance import tolerance
+from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, Outcome, verdict
+
+AUDITORS_MOST = 4
+"""After so many auditors that all disagree, an audit ends without a result."""
+
+
+class Verdicts:
+    """See the module's docstring."""
+
+    def __init__(self, context: Context, ended: Callable[[], bool]) -> None:
+        """``ended``: whether the session has."""
+        self._context = context
+        self._auditors = context.auditors
+        self._ended = ended
+
+    def audit(
+        self,
+        interval: Interval,
+        host: m.Neighbour,
+        accounts: tuple[Account, ...],
+        receipts: Sequence[m.Signed],
+        draws: Sequence[Draw],
+    ) -> Audit:
+        """Everything that auditors need for the part of a host."""
+        context, base = self._context, interval.base
+        held = {}
+        for vnode, keepers in base.keepers.items():
+            # The last one is the guard. It keeps states until it is told, but the host may delete its own earlier. The audited PNode is
+            # asked if nobody else has them. Whoever reads them checks their hashes.
+            others = [keeper for keeper in reversed(keepers) if keeper.peer != host.peer]
+            own = [keeper for keeper in keepers if keeper.peer == host.peer]
+            held[vnode] = tuple(keeper for keeper in (*others, *own) if keeper.addresses), context.marks.token
+        fold, record = replace(interval.fold, base=Base(step=base.step)), context.record()
+        return Audit(
+            interval=interval,
+            host=host,
+            accounts=accounts,
+            receipts=receipts,
+            ticket=tickets(context.effects, context.id, record, context.written, fold, host.peer, base.states, held),
+            segments=sum(segment.host == host.peer for segment in context.segments(fold)),
+            microbatches=record.recipe.microbatches,
+            token=context.marks.token,
+            took_s=interval.step_s * len(accounts),
+            draws=draws,
+        )
+
+    async def of_host(self, audit: Audit) -> str:
+        """The result of the audit of a host (:func:`dcnr.trust.verdict.verdict`)."""
+        auditors, outcomes, peer = self._auditors, audit.outcomes, audit.host.peer
+        while not (result := verdict(audit.accounts, outcomes, auditors.is_trusted)):
+            disagree = any(outcome.accounts for outcome in outcomes)
+            # Only trusted PNodes can decide whether a host lies or withholds.
+            decides = disagree or any(outcome.withheld or outcome.late for outcome in outcomes)
+            wanted = self._wanted(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
+            if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
+                return self._undecided(audit, wanted)
+            doubted = max((first_difference(audit.accounts, outcome.accounts) for outcome in outcomes), default=0)
+            if await auditors.ask(audit, wanted, self._context.opens, doubted, self._ended):
+                continue
+            if self._ended():
+                return UNAUDITED
+            if disagree or audit.across is not None or not (receivers := self._receivers_of(audit.interval, peer)):
+                return self._undecided(audit, wanted)
+            audit.across = receivers
+        return result
+
+    async def of_twins(
+        self, audit: Audit, host: Outcome, twin: Outcome, is_pointless: Callable[[], bool]
+    ) -> tuple[PeerId, PeerId]:
+        """A host and its twin have computed a step with different results: other PNodes compute it, until one agrees with either of the
+        two. Returns the PNode that is wrong and the one that has found it, or two empty ids if nobody could decide.
+
+        ``audit``: the part of the host, up to the step."""
+        doubted = audit.interval.kept.step
+        while await self._auditors.ask(
+            audit, self._wanted(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
+        ):
+            found = audit.outcomes[-1]
+            if is_pointless():
+                break
+            for right, wrong in ((host, twin), (twin, host)):
+                if found.accounts and not first_difference(right.accounts, found.accounts):
+                    return wrong.auditor, found.auditor
+        return PeerId(""), PeerId("")
+
+    def _wanted(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> Wanted:
+        peer = audit.host.peer
+        return Wanted(
+            session=self._context.id,
+            numeric_class=next(s.numeric_class for s in audit.interval.fold.placement.values() if s.peer == peer),
+            draw=audit.draws[0],
+            not_these=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),
+            trusted=trusted,
+            decides=decides,
+            across=audit.across is not None,
+        )
+
+    def _undecided(self, audit: Audit, wanted: Wanted) -> str:
+        """Nobody else can audit the host."""
+        peer, outcomes = audit.host.peer, audit.outcomes
+        computed = [outcome.auditor for outcome in outcomes if outcome.accounts]
+        untrusted = bool(computed) and not any(map(self._auditors.is_trusted, computed))
+        if computed:
+            self._auditors.suspect(peer)
+            reason = OBSTACLES[UNTRUSTED] if untrusted else "they disagree, and no other PNode can decide"
+            data = {"peer": peer, "auditors": [outcome.auditor for outcome in outcomes], "reason": reason}
+            self._context.effects.emit("audit_undecided", self._context.id, data)
+        if untrusted:
+            audit.obstacle = UNTRUSTED
+        elif outcomes:
+            audit.obstacle = GONE if any(outcome.gone for outcome in outcomes) else UNDECIDED
+        else:
+            audit.obstacle = BUSY if self._auditors.has(wanted) else NOBODY
+        return UNAUDITED
+
+    def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, Receiver]:
+        """Who has received what a host has sent, as far as it can be compared with results of other numeric classes."""
+        segments = self._context.segments(interval.fold)
+        ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
+        ends |= {(edge, Direction.BACKWARD): segment.host for segment in segments for edge in segment.out_edges}
+        found = {}
+        for segment in (segment for segment in segments if segment.host == peer):
+            sent = [(edge, Direction.FORWARD) for edge in segment.out_edges]
+            sent += [(edge, Direction.BACKWARD) for edge in segment.grads_out]
+            for way in sent:
+                limit = partial(tolerance, self._context.network, segment, way[1])
+                if ends[way] != peer and isfinite(limit(1.0)):
+                    found[way] = Receiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
+        return found

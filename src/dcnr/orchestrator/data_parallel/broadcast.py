@@ -1,0 +1,191 @@
+"""How published weights get to the contributors.
+
+Updaters that sent them to everybody would need as many times longer as there are contributors. So who has a slice passes it on, the rarest
+one first. Each PNode then sends about as much as it gets, and one with a faster line sends more.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from dcnr.config import Limits
+from dcnr.ids import PeerId
+from dcnr.orchestrator.data_parallel.transfers import Order, Orders
+from dcnr.protocol import messages as m
+
+
+class Network(Protocol):
+    """The PNodes of the session."""
+
+    def updaters(self) -> Sequence[PeerId]: ...
+
+    def storing(self) -> PeerId | None:
+        """The updater whose line carries a checkpoint."""
+
+    def reachable(self, peer: PeerId) -> bool:
+        """Whether others can connect to it without a relay."""
+
+    def later(self, then: Callable[[], None]) -> None:
+        """Call a function when what has failed may be tried again."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Object:
+    slice: m.Slice
+    step: int
+    complete: bool
+    """It is a part of complete weights."""
+    holders: dict[PeerId, None] = field(default_factory=dict)
+    sent: int = 0
+    """How often somebody was told to get it."""
+    waiting: set[PeerId] = field(default_factory=set)
+    queue: list[tuple[bool, bytes, PeerId]] = field(default_factory=list)
+    """A heap with at least those that wait."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Receiver:
+    wanted: list[_Object] = field(default_factory=list)
+    getting: dict[_Object, tuple[Order, PeerId]] = field(default_factory=dict)
+    """With the source."""
+    failing: bool = False
+    """Its newest attempt has failed. It gets one slice at a time, so that it does not occupy all sources."""
+    pausing: bool = False
+
+
+class Passing:
+    """See the module's docstring. Every change is followed by :meth:`go_on`."""
+
+    def __init__(self, network: Network, orders: Orders, limits: Limits) -> None:
+        self._network, self._orders, self._limits = network, orders, limits
+        self._objects: dict[m.Slice, _Object] = {}
+        self._receivers: dict[PeerId, _Receiver] = {}
+        self._sending: Counter[tuple[PeerId, bool]] = Counter()
+        """By source. Complete weights count apart, so that a step does not wait for somebody who joins."""
+        self._free: dict[PeerId, None] = {}
+        """Sources that may have something to send."""
+
+    def published(self, updater: PeerId, weights: m.Weights) -> None:
+        for each in weights.slices:
+            found = _Object(slice=each, step=weights.step, complete=weights.complete)
+            self._objects.setdefault(each, found).holders[updater] = None
+        self._free[updater] = None
+
+    def keep(self, weights: Iterable[m.Weights]) -> None:
+        """Forget all others. Those that somebody wants remain until it wants something else."""
+        self._objects = {each: self._objects[each] for one in weights for each in one.slices} | {
+            found.slice: found for receiver in self._receivers.values() for found in receiver.wanted
+        }
+
+    def want(self, peer: PeerId, way: Sequence[m.Weights]) -> None:
+        """A contributor needs these weights, and no others."""
+        receiver = self._receivers.setdefault(peer, _Receiver())
+        wanted = [self._objects[each] for weights in way for each in weights.slices]
+        self._give_up(peer, receiver, set(receiver.wanted).difference(wanted))
+        receiver.wanted = wanted
+        self._queue(peer, receiver)
+
+    def lost(self, peer: PeerId) -> None:
+        """A PNode needs nothing any more. Only an updater still has what it had."""
+        if (receiver := self._receivers.pop(peer, None)) is not None:
+            self._give_up(peer, receiver, set(receiver.wanted))
+        if peer in self._network.updaters() or not any(peer in found.holders for found in self._objects.values()):
+            return
+        for found in self._objects.values():
+            found.holders.pop(peer, None)
+        for other, receiver in self._receivers.items():
+            if stopped := {found for found, (_, source) in receiver.getting.items() if source == peer}:
+                self._give_up(other, receiver, stopped)
+                self._queue(other, receiver)
+
+    def end(self) -> None:
+        """Nobody needs anything any more."""
+        for peer, receiver in self._receivers.items():
+            self._give_up(peer, receiver, set(receiver.wanted))
+        self._receivers = {}
+
+    def _give_up(self, peer: PeerId, receiver: _Receiver, objects: Collection[_Object]) -> None:
+        for found in receiver.wanted:
+            if found in objects:
+                found.waiting.discard(peer)
+                if found in receiver.getting:
+                    self._orders.cancel(self._ended(receiver, found)[0])
+
+    def _ended(self, receiver: _Receiver, found: _Object) -> tuple[Order, PeerId]:
+        order, source = receiver.getting.pop(found)
+        self._sending[source, found.complete] -= 1
+        self._free[source] = None
+        return order, source
+
+    def _queue(self, peer: PeerId, receiver: _Receiver) -> None:
+        if receiver.pausing:
+            return
+        missing = [found for found in receiver.wanted if peer not in found.holders]
+        for found in missing[:1] if receiver.failing else missing:
+            if peer in found.waiting or found in receiver.getting:
+                continue
+            if not found.waiting:
+                self._free |= found.holders
+            found.waiting.add(peer)
+            # First those that can pass it on, in another order for each slice.
+            place = hashlib.sha256(f"{found.slice.sha256} {peer}".encode()).digest()
+            heapq.heappush(found.queue, (not self._network.reachable(peer), place, peer))
+
+    def go_on(self) -> None:
+        """Give the orders that follow from what has changed."""
+        free, self._free = self._free, {}
+        wanted = [found for found in self._objects.values() if found.waiting] if free else []
+        if not wanted:
+            return
+        updaters, storing = self._network.updaters(), self._network.storing()
+        # The lines of the updaters are needed for what nobody else has.
+        for source in sorted(free, key=lambda peer: peer in updaters):
+            if source in updaters or self._network.reachable(source):
+                others = [peer for peer in updaters if peer != source] if source == storing else []
+                held = (found for found in wanted if source in found.holders)
+                self._use(source, [found for found in held if found.holders.keys().isdisjoint(others)])
+
+    def _use(self, source: PeerId, objects: Sequence[_Object]) -> None:
+        most = self._limits.passed_at_once
+        while able := [found for found in objects if found.waiting and self._sending[source, found.complete] < most]:
+            found = min(able, key=lambda found: (found.sent, found.step))
+            while (peer := heapq.heappop(found.queue)[2]) not in found.waiting:
+                pass
+            found.waiting.remove(peer)
+            found.sent += 1
+            self._sending[source, found.complete] += 1
+            order = self._orders.get(peer, found.step, found.slice, source, partial(self._got, peer, found))
+            self._receivers[peer].getting[found] = order, source
+
+    def _got(self, peer: PeerId, found: _Object, outcome: m.Outcome) -> None:
+        receiver = self._receivers[peer]
+        _, source = self._ended(receiver, found)
+        failed_before, receiver.failing = receiver.failing, bool(outcome.failure)
+        if not outcome.failure:
+            found.holders[peer] = None
+            self._free[peer] = None
+            if failed_before:
+                self._queue(peer, receiver)
+            return
+        updaters = self._network.updaters()
+        # An updater has to remain. The others are asked again when they publish the next time.
+        if source not in updaters or any(each != source and each in found.holders for each in updaters):
+            found.holders.pop(source, None)
+            self._free |= found.holders  # An updater that stores a checkpoint may have left it to the source.
+        for each in receiver.wanted:
+            each.waiting.discard(peer)
+
+        def again() -> None:
+            receiver.pausing = False
+            if self._receivers.get(peer) is receiver:
+                self._queue(peer, receiver)
+
+        if not receiver.pausing:
+            receiver.pausing = True
+            self._network.later(again)

@@ -1,0 +1,164 @@
+"""How many microbatches a contributor gets at a time, and which ones are computed twice.
+
+Measured speed decides where something is computed, never what.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+from dcnr.ids import PeerId
+from dcnr.machine import Instant
+from dcnr.orchestrator.data_parallel.assignment import StepWork
+
+AT_ONCE = 0.5
+"""Of its share of what waits, a contributor gets this part. So there are many at first, and few at the end, when it matters who is the
+last to finish."""
+SECONDS = 1e-6, 1e6
+"""The least and the most that is believed of the time of a microbatch."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Pace:
+    """How fast a contributor computes."""
+
+    threads: int = 1
+    seconds: float = 0.0
+    """That a microbatch takes, a running mean; 0 = unknown."""
+    upload_s: float = 0.0
+    """That its line needs for a sum; 0 = unknown."""
+    progress_at: Instant = Instant(0.0)
+    """When it has finished the newest one, or was asked for the first one."""
+
+    def measured(self, seconds: float, now: Instant) -> None:
+        seconds = min(max(seconds, SECONDS[0]), SECONDS[1]) if seconds >= 0 else SECONDS[1]
+        self.seconds = seconds if not self.seconds else 0.75 * self.seconds + 0.25 * seconds
+        self.progress_at = now
+
+    def rate(self, usual_s: float) -> float:
+        """Microbatches per second. ``usual_s``: assumed if nothing was measured."""
+        return self.threads / max(self.seconds or usual_s, 1e-6)
+
+    def left_s(self, count: int, now: Instant, usual_s: float) -> float:
+        """When it will have finished ``count`` microbatches; below 0 = it should have."""
+        return math.ceil(count / self.threads) * (self.seconds or usual_s) - (now - self.progress_at)
+
+    def overdue(self, count: int, now: Instant, usual_s: float) -> bool:
+        """Whether it should have finished ``count`` microbatches long ago."""
+        return self.left_s(count, now, usual_s) < -(self.seconds or usual_s)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quota:
+    """These contributors together get at most so many microbatches of a step, and repeat none."""
+
+    peers: Collection[PeerId] = ()
+    most: int = 0
+
+    def left(self, work: StepWork) -> int:
+        shares = (share for peer in self.peers for share in work.parts[peer].shares.values())
+        return self.most - sum(len(share.given) for share in shares if not share.audit)
+
+
+def hand_out(
+    work: StepWork,
+    paces: Mapping[PeerId, Pace],
+    able: Collection[PeerId],
+    now: Instant,
+    quota: Quota = Quota(),
+    busy: Collection[PeerId] = (),
+) -> None:
+    """Give microbatches to contributors that will soon have nothing to do, and close the sums of those that get nothing. ``able``: those
+    that will soon have the weights. ``busy``: those that still compute the step before. Their shares wait for them."""
+    known = [pace.seconds for pace in paces.values() if pace.seconds]
+    usual_s = sum(known) / len(known) if known else 1.0
+    left = quota.left(work)
+    able = {peer for peer in able if not work.parts[peer].auditing and (left > 0 or peer not in quota.peers)}
+    if work.waiting:
+        _give(work, {peer: paces[peer] for peer in work.parts if peer in able}, now, usual_s, quota, busy)
+    if not work.waiting:
+        work.end_repetitions()
+        if idle := [
+            peer
+            for peer, part in work.parts.items()
+            if part.idle and peer in able and peer not in quota.peers and peer not in busy
+        ]:
+            _repeat(work, idle, paces, now, usual_s)
+    for peer, part in work.parts.items():
+        if part.idle:
+            work.close(peer)
+
+
+def _give(
+    work: StepWork, paces: Mapping[PeerId, Pace], now: Instant, usual_s: float, quota: Quota, busy: Collection[PeerId]
+) -> None:
+    """Shares follow from the speed, and from the time that is left for computing if all sums are to arrive together. So a contributor on a
+    slow line ends earlier, and one that would make the step longer gets nothing."""
+    unfinished = {peer: len(work.parts[peer].unfinished()) for peer in paces}
+    rates = {peer: (_sending_s(work, peer, pace), pace.rate(usual_s)) for peer, pace in paces.items()}
+    # Nobody is left without work for the sake of one that may hang.
+    prompt = [peer for peer, count in unfinished.items() if not count or not paces[peer].overdue(count, now, usual_s)]
+    if not prompt:
+        return
+    end_s = _end_s(sorted(rates[peer] for peer in prompt), len(work.waiting) + sum(unfinished[peer] for peer in prompt))
+    shares = {peer: rate * (end_s - sending_s) for peer, (sending_s, rate) in rates.items() if sending_s < end_s}
+    total, left = sum(shares.values()), quota.left(work)
+    for peer, share in shares.items():
+        pace = paces[peer]
+        if work.waiting and unfinished[peer] <= pace.threads and peer not in busy:
+            if not unfinished[peer]:
+                pace.progress_at = now
+            count = max(pace.threads, math.ceil(AT_ONCE * len(work.waiting) * share / total))
+            if peer in quota.peers:
+                count = min(count, left)
+                left -= count
+            work.give(peer, count)
+
+
+def _sending_s(work: StepWork, peer: PeerId, pace: Pace) -> float:
+    """How long a contributor sends after its next microbatch, at most: a sum that it has closed may still be on its way."""
+    part = work.parts[peer]
+    return pace.upload_s * (1 + any(number < part.sum for number in part.shares))
+
+
+def _end_s(contributors: Sequence[tuple[float, float]], count: int) -> float:
+    """When the sums of ``count`` microbatches could have arrived. ``contributors``: seconds of sending, ascending, and microbatches per second."""
+    end_s, rates, lost = math.inf, 0.0, 0.0
+    for sending_s, rate in contributors:
+        if sending_s >= end_s:
+            break
+        rates, lost = rates + rate, lost + rate * sending_s
+        end_s = (count + lost) / rates
+    return end_s
+
+
+def _repeat(work: StepWork, idle: Sequence[PeerId], paces: Mapping[PeerId, Pace], now: Instant, usual_s: float) -> None:
+    """Let contributors that have nothing to do compute what others would deliver later, or should have finished long ago."""
+    repeated: set[int] = set()
+    for peer, part in work.parts.items():
+        count = len(part.repeated.keys() - part.computed)
+        if not count or not paces[peer].overdue(count, now, usual_s):  # Else that one may hang, too.
+            repeated.update(part.repeated)
+    late = []
+    for peer, part in work.parts.items():
+        unfinished = [number for number in part.unfinished() if number not in repeated]
+        if unfinished and not part.auditing:
+            pace = paces[peer]
+            late.append((pace.left_s(len(unfinished), now, usual_s), _sending_s(work, peer, pace), unfinished))
+    # Whoever should have finished long ago comes first, then who needs longest.
+    late.sort(key=lambda found: (found[0] >= 0, -abs(found[0])))
+    # Those come first that are known to compute, and whose sums are open, so that they need not send another one.
+    free = ((not work.parts[peer].computed, _sending_s(work, peer, paces[peer]), peer) for peer in idle)
+    for _, own_sending_s, peer in sorted(free) if late else ():
+        own_s = paces[peer].seconds or usual_s
+        wanted = (
+            unfinished
+            for left_s, sending_s, unfinished in late
+            if unfinished and abs(left_s) > own_s + max(own_sending_s - sending_s, 0.0)
+        )
+        for unfinished in islice(wanted, paces[peer].threads):
+            work.repeat(peer, unfinished.pop())
+            paces[peer].progress_at = now

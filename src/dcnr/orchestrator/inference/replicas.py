@@ -1,0 +1,370 @@
+"""The PNodes that answer questions to a model: one that is fast and near, one of another machine, more while questions wait, and another one
+for each that is lost, paused or much slower than others.
+
+Nothing of this is logged. PNodes end by themselves what no orchestrator asks for any more, and each orchestrator decides alone, but they
+give the same model the same id (:attr:`Weights.id`), so that a PNode loads it once for all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+from dcnr.ids import Incarnation, PeerId
+from dcnr.machine import Instant
+from dcnr.membership.roster import Node
+from dcnr.model.compatibility import required
+from dcnr.model.graph import canonical_json
+from dcnr.model.inference_memory import memory
+from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.replica_placement import Need, choose, speeds
+from dcnr.orchestrator.inference.splitting import Line, divide, line_of, states_of
+from dcnr.orchestrator.session.owner import Owner
+from dcnr.protocol import messages as m
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.dataset import TokenizerRef
+from dcnr.session.release import Release
+from dcnr.trust.responses import served_id
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Weights:
+    """What answers are computed with."""
+
+    owner: Owner
+    """A session, or what stands for one with the weights of a release."""
+    step: int
+    manifest: Manifest
+    precision: str
+    tokenizer: TokenizerRef | None
+    release: Release | None
+    """The one with these weights, or with which the session began."""
+    released: bool
+    """Whether they are those of the release, which never change."""
+
+    @cached_property
+    def id(self) -> str:
+        """Digest of everything that decides about the answers. Releases with equal weights can differ in tokenizer and chat template."""
+        states = {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
+        return served_id(self.owner.written.id, self.owner.record.rewrites, states, self.precision, self.owner.id)
+
+    @cached_property
+    def definition(self) -> bytes:
+        return canonical_json(self.owner.written.definition)
+
+    @cached_property
+    def need(self) -> Need:
+        network = self.owner.served
+        size = memory(network, self.precision, self.owner.effects.limits)
+        return Need(
+            serving=self.id,
+            model=f"{network.id} {self.precision}",
+            size_bytes=size.fixed + size.least,
+            flops=2 * network.parameter_count,
+            node_types=required((network,), self.owner.record.catalogue, self.owner.record.node_types),
+        )
+
+    @cached_property
+    def line(self) -> Line:
+        return line_of(self.owner.served, self.precision)
+
+    @property
+    def context(self) -> int:
+        """Longest text in tokens."""
+        return self.owner.served.definition.inputs[0].shape[0]
+
+    @property
+    def name(self) -> str:
+        if self.released and self.release:
+            return self.release.name
+        return self.owner.effects.model_name(self.owner.record) or self.owner.record.network_name
+
+
+@dataclass(slots=True, kw_only=True)
+class Replica:
+    """A PNode that answers, or will when it has loaded the model, or its part of it."""
+
+    serving: str
+    """See :class:`~dcnr.protocol.messages.ServeModel`."""
+    parts: tuple[m.ModelPart, ...] = ()
+    """If the model is split. The first one is that of the PNode that is asked."""
+    hosts: dict[PeerId, Incarnation]
+    """This PNode, and those with other parts."""
+    token: str
+    begun_at: Instant
+    asked_at: Instant
+    """When it was told last that the model is wanted."""
+    state: m.ServingState | None = None
+    """From its newest heartbeat, or from that of a PNode whose part is not ready."""
+
+    @property
+    def ready(self) -> bool:
+        return self.state is not None and self.state.state == "ready"
+
+    @property
+    def load(self) -> int:
+        return 0 if self.state is None else self.state.open + self.state.waiting
+
+
+def _room(replicas: Iterable[Replica]) -> int:
+    """Answers that they can write at once."""
+    return sum(replica.state.slots for replica in replicas if replica.state)
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Served:
+    """A model with certain weights, and its replicas. :meth:`look` decides everything; it is called whenever something may have changed."""
+
+    effects: Effects
+    weights: Weights
+    replicas: dict[PeerId, Replica] = field(default_factory=dict)
+    reason: str = ""
+    """Why there is no replica."""
+    awaited: int = 0
+    """Answers that older weights are writing. There must be room for as many before these take their place."""
+    _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
+    """PNodes that could not do it, until when they are not asked again, and why."""
+    _avoided: dict[PeerId, Instant] = field(default_factory=dict)
+    """PNodes that did not answer a client, until when others are needed beside them."""
+    _needed_at: Instant = Instant(0.0)
+    """When all replicas were needed for the last time."""
+    _compared_at: Instant = Instant(0.0)
+    _search_at: Instant = Instant(0.0)
+
+    def __post_init__(self) -> None:
+        self._needed_at = self._compared_at = self.effects.now
+        self.weights.owner.commits.held.append(self.weights.step)
+
+    @property
+    def ready(self) -> bool:
+        return any(replica.ready for replica in self.replicas.values())
+
+    @property
+    def sufficient(self) -> bool:
+        """Whether they can take the place of older ones: there is room for all answers, or no PNode that will soon add some."""
+        ready = [replica for replica in self.replicas.values() if replica.ready]
+        begun = [replica.begun_at for replica in self.replicas.values() if not replica.ready]
+        growing = any(self.effects.now - at < self.effects.limits.serving_retry_s for at in begun)
+        return bool(ready) and (_room(ready) >= self.awaited or not growing)
+
+    @property
+    def load(self) -> int:
+        return sum(replica.load for replica in self.replicas.values())
+
+    @property
+    def failing(self) -> bool:
+        """No PNode can load these weights, for example because their objects were deleted."""
+        return not self.replicas and bool(self._failed)
+
+    def avoid(self, peers: Collection[PeerId]) -> None:
+        """A client gets no answers from these PNodes."""
+        for peer in peers:
+            if peer in self.effects.nodes:
+                self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
+
+    def let_go(self) -> None:
+        """Nobody needs the model here. Its PNodes keep it for a while, so that the next question finds it."""
+        self.weights.owner.commits.held.remove(self.weights.step)
+
+    def end(self) -> None:
+        """Other weights have taken its place. What was begun is answered to the end."""
+        for peer in list(self.replicas):
+            self._dismiss(peer, "newer weights are ready")
+        self.let_go()
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        for peer in list(self.replicas):
+            self._check(peer)
+        now, nodes = self.effects.now, self.effects.nodes
+        self._avoided = {peer: until for peer, until in self._avoided.items() if until > now}
+        staying = {
+            peer: replica
+            for peer, replica in self.replicas.items()
+            if not self._leaves(peer) and peer not in self._avoided
+        }
+        ready = {peer: replica for peer, replica in staying.items() if replica.ready}
+        if ready:
+            for peer in [peer for peer in self.replicas if self._leaves(peer)]:
+                self._dismiss(peer, "it is paused or leaves")
+        loading = [replica.begun_at for replica in staying.values() if not replica.ready]
+        # Another one may load it faster. More than two would only share the lines of those that have the weights.
+        if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
+            return
+        waiting = all(replica.state and replica.state.waiting for replica in ready.values())
+        if waiting or _room(ready.values()) < self.awaited:
+            if now >= self._search_at:
+                found = self._best()
+                self.reason = found if isinstance(found, str) else ""
+                if not isinstance(found, str):
+                    self._add(found)
+                # A search looks at every PNode, of which there may be thousands.
+                self._search_at = Instant(now + len(nodes) // 100 * 0.1)
+        elif now - self._compared_at >= self.effects.limits.rebalance_every_s:
+            self._compared_at = now
+            self._compare(ready)
+
+    def _leaves(self, peer: PeerId) -> bool:
+        return any(self.effects.nodes[host].leaving for host in self.replicas[peer].hosts)
+
+    def _check(self, peer: PeerId) -> None:
+        """Take what the PNode has reported, and tell it again what is wanted."""
+        effects, replica = self.effects, self.replicas[peer]
+        states: list[m.ServingState | None] = []
+        for host, incarnation in replica.hosts.items():
+            node = effects.nodes.usable(host)
+            if node is None or node.descriptor.incarnation != incarnation:
+                effects.emit("replica_lost", None, {"peer": host, "model": self.weights.name})
+                del replica.hosts[host]
+                self._end(self.replicas.pop(peer))
+                return
+            if node.quarantine:
+                effects.nodes.distrust(host)
+            if host in effects.nodes.distrusted:
+                self._dismiss(peer, "its results differ from those of others")
+                return
+            state = next((state for state in node.servings if state.serving == replica.serving), None)
+            if state is not None and state.state == "ending" and not node.leaving:
+                # It can begin again when the last answers are finished, which may take minutes.
+                del replica.hosts[host]
+                self._dismiss(peer, state.reason or "it has ended by itself")
+                return
+            if state is not None and state.state == "failed":
+                self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
+                self._dismiss(peer, state.reason)
+                return
+            states.append(state)
+        first = states[0]
+        replica.state = next((state for state in states if state is None or state.state != "ready"), first)
+        if first is not None and first.tokens_per_s > 0:
+            effects.nodes[peer].speeds[self.weights.need.model] = first.tokens_per_s
+        if replica.ready and first is not None:
+            classes = dict.fromkeys(state.serving_class for state in states if state is not None)
+            replica.state = replace(first, serving_class="+".join(classes))
+        pause_s = effects.limits.resend_after_s if None in states else effects.limits.serving_ttl_s / 3
+        if effects.now - replica.asked_at >= pause_s and not self._leaves(peer):
+            self._ask(replica)
+
+    def _compare(self, ready: dict[PeerId, Replica]) -> None:
+        """Load the model on a PNode that is much faster, or of another machine than all others; or end the slowest replica that was not needed
+        for a while."""
+        effects, need = self.effects, self.weights.need
+        speed = speeds(need, effects)
+        certified = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
+        order = sorted(ready, key=lambda peer: (peer not in certified, -speed(effects.nodes[peer]), peer))
+        beside = effects.nodes.beside(order[0])
+        # To load a model can take a minute, for which all answers would wait if the only machine with it were lost.
+        spare = next((peer for peer in order if peer in certified and peer not in beside), None)
+        extra = [peer for peer in order[1:] if peer != spare]
+        room = _room(replica for peer, replica in ready.items() if peer not in extra[-1:])
+        if not extra or sum(replica.load for replica in ready.values()) > room:
+            self._needed_at = effects.now
+        elif effects.now - self._needed_at >= effects.limits.serving_ttl_s:
+            self._dismiss(extra[-1], "the others are enough")
+            return
+        found = self._best()
+        least = effects.limits.serving_gain * speed(effects.nodes[order[0]]) if certified else 0.0
+        if isinstance(found, Node) and trusts(effects, found) and speed(found) > least:
+            self._add(found)
+        elif spare is None:
+            # Half of its memory stays free for training.
+            twice = replace(need, size_bytes=2 * need.size_bytes)
+            found = choose(twice, effects, {*self.replicas, *self._avoided, *beside}, self._reasons())
+            if isinstance(found, Node):
+                self._add(found)
+
+    def _reasons(self) -> dict[PeerId, str]:
+        """Why PNodes could not do it a moment ago."""
+        self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
+        return {peer: why for peer, (_, why) in self._failed.items()}
+
+    def load_another(self, suitable: Collection[PeerId]) -> bool:
+        """Let one of these PNodes load the model for an audit, because none of them has it. It is ended later like others that are not needed.
+        ``False`` = none can."""
+        without = {*self.replicas, *(peer for peer in self.effects.nodes if peer not in suitable)}
+        found = choose(self.weights.need, self.effects, without, {}, certified=False)
+        if isinstance(found, Node):
+            self._add(found)
+        return isinstance(found, Node)
+
+    def _best(self) -> Node | tuple[m.ModelPart, ...] | str:
+        """Of the PNodes that are no replicas; if there is no replica, also several that can do it together. Where certified ones do not
+        suffice, it is another one."""
+        weights, failed = self.weights, self._reasons()
+        found = choose(weights.need, self.effects, {*self.replicas, *self._avoided}, failed)
+        if isinstance(found, str) and self._avoided and not self.replicas:
+            found = choose(weights.need, self.effects, (), failed)  # Other clients may reach it.
+        parts = (
+            () if self.replicas or isinstance(found, Node) else divide(weights.line, weights.need, self.effects, failed)
+        )
+        if parts:
+            return parts
+        if isinstance(found, str) and self.effects.community is not None:
+            found = choose(weights.need, self.effects, {*self.replicas, *self._avoided}, failed, certified=False)
+        return found
+
+    def _add(self, found: Node | tuple[m.ModelPart, ...]) -> None:
+        effects = self.effects
+        parts: tuple[m.ModelPart, ...] = ()
+        if isinstance(found, Node):
+            serving, hosts = self.weights.id, {found.descriptor.peer: found.descriptor.incarnation}
+        else:
+            # What such a process has cached fits to the others of the same start only.
+            parts, serving = found, effects.draw_key()
+            hosts = {part.host.peer: part.host.incarnation for part in parts}
+        peer = next(iter(hosts))
+        replica = Replica(
+            serving=serving,
+            parts=parts,
+            hosts=hosts,
+            token=effects.draw_key(),
+            begun_at=effects.now,
+            asked_at=effects.now,
+        )
+        self.replicas[peer] = replica
+        # A PNode keeps the model for a while after its last client has gone, so for the next client nothing is added.
+        if not any(
+            one.serving == serving and one.state in ("loading", "ready") for one in effects.nodes[peer].servings
+        ):
+            effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
+        self._ask(replica)
+
+    # --- messages -------------------------------------------------------------------------------------------
+
+    def _ask(self, replica: Replica) -> None:
+        weights, effects = self.weights, self.effects
+        replica.asked_at = effects.now
+        token = effects.token(f"objects/{weights.owner.id}/read")
+        for number, host in enumerate(replica.hosts):
+            stored = weights.manifest.states
+            read = states_of(weights.owner.served, replica.parts[number], stored) if replica.parts else stored
+            message = m.ServeModel(
+                serving=replica.serving,
+                token=replica.token,
+                definition=weights.definition,
+                rewrites=weights.owner.record.rewrites,
+                session=weights.owner.id,
+                states=tuple(
+                    m.StateRef(vnode=vnode, sha256=state.sha256, size_bytes=state.size_bytes, token=token)
+                    for vnode, state in stored.items()
+                    if vnode in read
+                ),
+                precision=weights.precision,
+                time_to_live_s=effects.limits.serving_ttl_s,
+                vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+                name=weights.name,
+                parts=replica.parts,
+                positions=weights.line.cached(len(replica.parts), effects.limits) if replica.parts else 0,
+            )
+            effects.send(host, message)
+
+    def _dismiss(self, peer: PeerId, reason: str) -> None:
+        self.effects.emit("replica_ended", None, {"peer": peer, "model": self.weights.name, "reason": reason})
+        self._end(self.replicas.pop(peer))
+
+    def _end(self, replica: Replica) -> None:
+        for host in replica.hosts:
+            self.effects.send(host, m.EndServing(serving=replica.serving))

@@ -1,0 +1,180 @@
+"""Finds out which orchestrators on the same store are alive: each one renews its own hint and watches the others'.
+
+Wall clocks are never compared. Only time counts in which this process could read the store and saw an unchanged hint, so
+an unavailable store or a paused observer does not make others look dead. An error only causes an early takeover, which
+the log makes safe.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.ids import PeerId, SessionId
+from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
+from dcnr.membership.discovery import Candidate
+from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
+
+PREFIX = "orchestrators/"
+ROUNDS = 6
+"""Reads of the other hints within a lease. The own hint is written at every second one."""
+
+
+def beat_key(peer: PeerId) -> str:
+    return f"{PREFIX}{peer}/beat"
+
+
+@dataclass(slots=True, kw_only=True)
+class Seen:
+    """The newest hint of an orchestrator, and for how long it has been unchanged."""
+
+    stamp: tuple[Any, ...] = ()
+    addresses: tuple[str, ...] = ()
+    unchanged_s: float = 0.0
+    blind_s: float = 0.0
+    """For how long the hint has said that the orchestrator has no PNode."""
+    read_at: Instant | None = None
+
+
+class Beats:
+    """See the module's docstring. ``after_round`` is called after every round with the sessions that others claim to own."""
+
+    def __init__(
+        self,
+        *,
+        effects: Effects,
+        seed: int,
+        addresses: tuple[str, ...],
+        after_round: Callable[[frozenset[SessionId]], None],
+    ) -> None:
+        self._effects = effects
+        self._seed = seed
+        self._addresses = addresses
+        self._after_round = after_round
+        self._me = effects.author.peer
+        self._counter = 0
+        self._rounds = 0
+        self._seen: dict[PeerId, Seen] = {}
+        self.owned: Callable[[], list[SessionId]] = list
+        self.alone = False
+        """The store has no hint of another orchestrator."""
+        self.store_health = StoreHealth(effects)
+
+    @property
+    def _pause_s(self) -> float:
+        return self._effects.limits.lease_s / ROUNDS
+
+    # --- queries --------------------------------------------------------------------------------------------
+
+    def addresses(self, peer: PeerId) -> tuple[str, ...]:
+        """The addresses of an orchestrator; empty if it has never been seen."""
+        return self._addresses if peer == self._me else self._seen.get(peer, Seen()).addresses
+
+    def others(self) -> tuple[str, ...]:
+        """Addresses of the other living orchestrators."""
+        return tuple(
+            sorted(
+                a for p, s in self._seen.items() if s.stamp and s.unchanged_s < self._lease_s(p) for a in s.addresses
+            )
+        )
+
+    def candidates(self) -> tuple[Candidate, ...]:
+        """The other orchestrators on this store: a :class:`~dcnr.membership.discovery.Source`."""
+        return tuple(Candidate(peer=peer, addresses=seen.addresses) for peer, seen in self._seen.items())
+
+    def expired(self, peer: PeerId, patience_s: float) -> bool:
+        """Whether another orchestrator has not renewed its hint for a lease and ``patience_s``."""
+        if peer == self._me:
+            return False
+        seen = self._seen.setdefault(peer, Seen())
+        return seen.unchanged_s >= self._lease_s(peer) + patience_s
+
+    def blind(self, peer: PeerId) -> bool:
+        """Whether another living orchestrator has had no PNode for a lease."""
+        return peer != self._me and self._seen.get(peer, Seen()).blind_s >= self._lease_s(peer)
+
+    def watch_anew(self, peer: PeerId) -> None:
+        """Record a sign of life of another orchestrator."""
+        seen = self._seen.setdefault(peer, Seen())
+        seen.unchanged_s = seen.blind_s = 0.0
+
+    def _lease_s(self, peer: PeerId) -> float:
+        """The pause until the next round, with jitter, so that one of several observers is usually first."""
+        word = hashlib.blake2b(f"{self._seed}/{peer}".encode(), digest_size=4).digest()
+        return self._effects.limits.lease_s + self._pause_s * int.from_bytes(word, "little") / 2**32
+
+    # --- the round ------------------------------------------------------------------------------------------
+
+    def go_round(self) -> None:
+        """Write the own hint if it is due, read the others, and schedule the next round."""
+        self._rounds += 1
+        if self._rounds % 2:
+            self._write()
+        self._effects.after(self._pause_s, self.go_round)
+        self._effects.flows.start(self._read())
+
+    def _write(self) -> None:
+        self._counter += 1
+        author = self._effects.author
+        value = {
+            "incarnation": [author.incarnation.boot, author.incarnation.nonce],
+            "counter": self._counter,
+            "addresses": list(self._addresses),
+            "sessions": list(self.owned()),
+            "blind": not any(node.usable for node in self._effects.nodes.values()),
+        }
+        self.store_health.tried(WRITES)
+        self._effects.out.append(StoreHint(key=beat_key(self._me), data=json_bytes(value), reported=True))
+
+    async def _read(self) -> None:
+        self.store_health.tried(READS)
+        listed = await self._effects.asked(lambda id: StoreList(id=id, prefix=PREFIX))
+        self.store_health.answered(READS, listed.reason if isinstance(listed, StoreFailed) else "")
+        if isinstance(listed, StoreFailed):
+            return
+        peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}
+        self.alone = not peers
+        for peer in [p for p in self._seen if p not in peers]:
+            self._count(peer, (), (), blind=False)  # It has never written a hint, or the store does not list it yet.
+        owned: set[SessionId] = set()
+        await self._effects.flows.together([self._read_hint(peer, owned) for peer in sorted(peers)])
+        self._after_round(frozenset(owned))
+
+    async def _read_hint(self, peer: PeerId, owned: set[SessionId]) -> None:
+        event = await self._effects.asked(lambda id: StoreGet(id=id, key=beat_key(peer)))
+        if isinstance(event, StoreGot):
+            stamp, addresses, sessions, blind = _parsed(event.data)
+            self._count(peer, stamp, addresses, blind=blind)
+            owned.update(sessions)
+
+    def _count(self, peer: PeerId, stamp: tuple[Any, ...], addresses: tuple[str, ...], *, blind: bool) -> None:
+        seen, now = self._seen.setdefault(peer, Seen()), self._effects.now
+        since_s = min(now - seen.read_at, 2 * self._pause_s) if seen.read_at is not None else 0.0
+        seen.unchanged_s += since_s
+        seen.blind_s = seen.blind_s + since_s if blind else 0.0
+        if stamp != seen.stamp:
+            seen.stamp, seen.addresses, seen.unchanged_s = stamp, addresses, 0.0
+        seen.read_at = now
+
+
+def last_start(hint: bytes) -> int:
+    """The number of the orchestrator's start that has written a hint; 0 = the hint is invalid."""
+    stamp = _parsed(hint)[0]
+    return int(stamp[0]) if stamp else 0
+
+
+def _parsed(data: bytes | None) -> tuple[tuple[Any, ...], tuple[str, ...], tuple[SessionId, ...], bool]:
+    """Parse a hint: stamp, addresses, sessions, whether it has no PNode. An invalid hint counts as missing."""
+    try:
+        value = json.loads(data or b"")
+        boot, nonce = value["incarnation"]
+        stamp = (int(boot), str(nonce), int(value["counter"]))
+        addresses = tuple(str(a) for a in value["addresses"])
+        return stamp, addresses, tuple(SessionId(str(s)) for s in value["sessions"]), bool(value.get("blind"))
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        return (), (), (), False

@@ -1,0 +1,1 @@
+"""Pipeline-parallel training: microbatches flow through the stages of a placement."""

@@ -1,0 +1,208 @@
+"""How fast PNodes would train that each hold the whole model and compute some of the microbatches.
+
+Their sums of gradients go to the two updaters: directly if they are few, otherwise in slices through adders. The update comes back in
+slices, which PNodes pass on. All are taken to be reachable. The simulator checks these predictions against the state machines (``dcnr bench scale``).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from dcnr.config import LIMITS
+from dcnr.ids import PeerId
+from dcnr.model.memory import contributor_bytes
+from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
+from dcnr.orchestrator.placement.problem import Candidate, Problem
+from dcnr.orchestrator.placement.refusals import usable
+from dcnr.orchestrator.placement.search import updated
+from dcnr.session import shards
+
+ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
+"""What it costs to round and add one value of a gradient, to write or read it in a slice, and to update it with AdamW, in FLOPs of a
+matrix product of the same time (measured on one thread)."""
+HOME_BYTES_PER_S = 1e7
+"""A PNode that sends more slowly is taken to have a home line, and the next two values apply."""
+HOME_DOWN_FACTOR = 5
+"""It receives so many times as fast as it sends."""
+HOME_WAITS_S = 1.0
+"""In a step, one message waits for the other for this long: some ten round trips."""
+_GAIN_LEAST = 1.05
+"""A smaller gain than this is not worth a larger batch."""
+_MICROBATCHES_MOST = 1 << 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Costs:
+    """Of a model. Work is in GFLOP at the speed that a PNode announces."""
+
+    values: int
+    """Of a gradient."""
+    bits: int
+    microbatch_gflop: float
+    """Forward, backward, and to round and add the gradient."""
+
+    @property
+    def coding_gflop(self) -> float:
+        """To write or read all slices of a sum or an update."""
+        return self.values * CODING_FLOPS / 1e9
+
+    @property
+    def update_gflop(self) -> float:
+        return self.values * UPDATE_FLOPS / 1e9
+
+    @property
+    def update_bytes(self) -> int:
+        return shards.update_bytes(self.values, self.bits)
+
+    def sum_bytes(self, microbatches: int) -> int:
+        return shards.sum_bytes(self.values, self.bits, microbatches) if microbatches else 0
+
+
+def costs_of(problem: Problem) -> Costs:
+    values = shards.trained_values(problem.network)
+    gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
+    return Costs(values=values, bits=problem.gradient_bits, microbatch_gflop=gflop)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Shared:
+    """Predictions for a step. ``microbatches``: how many each PNode computes, the updaters first."""
+
+    microbatches: dict[PeerId, int]
+    compute_s: float
+    """Microbatches, and the update."""
+    exchange_s: float
+    """Sums and the update on the lines."""
+    sent_bytes: int
+    """By a PNode, on average. It receives as many."""
+
+    @property
+    def step_s(self) -> float:
+        return self.compute_s + self.exchange_s
+
+    @property
+    def delayed_s(self) -> float:
+        """The time of a step with a delay: one is computed while the one before is exchanged."""
+        return max(self.compute_s, self.exchange_s)
+
+
+class Sharing:
+    """``updaters``: the PNodes that update the model."""
+
+    def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
+        self._costs = costs_of(problem)
+        self._slices = shards.slice_count(self._costs.values, LIMITS.slice_values)
+        here = {one.peer: one for one in problem.candidates}
+        need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
+        others = (
+            one
+            for one in sorted(problem.candidates, key=lambda one: (-one.gflops, one.peer))
+            if one.peer not in updaters
+            and one.trusted
+            and one.contributing_class == here[updaters[0]].contributing_class
+            and one.holds(problem.network, problem.contributing_bytes, need)
+        )
+        self._updaters = len(updaters)
+        self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
+
+    def step(self, microbatches: int) -> Shared:
+        """With as many PNodes as make it fastest."""
+        counts, most = [1], min(len(self._pnodes), microbatches)
+        while counts[-1] < most:
+            counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
+        return min((self.step_with(count, microbatches) for count in counts), key=lambda found: found.step_s)
+
+    def step_with(self, count: int, microbatches: int) -> Shared:
+        """With the updaters and the fastest others, ``count`` in all."""
+        costs, pnodes = self._costs, self._pnodes[:count]
+        speeds = [max(one.gflops, SLOWEST_GFLOPS) for one in pnodes]
+        seconds = [costs.microbatch_gflop / speed for speed in speeds]
+        # The shortest time in which they compute all, each a whole number of them.
+        low, high = 0.0, min(seconds) * microbatches
+        while high - low > 1e-3 * high:
+            middle = (low + high) / 2
+            if sum(int(middle / one) for one in seconds) >= microbatches:
+                high = middle
+            else:
+                low = middle
+        shares, left = [], microbatches
+        for one in seconds:
+            shares.append(min(left, int(high / one + 1e-9)))
+            left -= shares[-1]
+        updaters = pnodes[: self._updaters]
+        few = len(pnodes) <= LIMITS.direct_senders_most
+        sums_s, sums_bytes = (self._direct if few else self._added)(pnodes, shares)
+        update_s, update_bytes = self._spread(pnodes)
+        # An updater writes its sum, reads the sums and writes the update, which others read.
+        coding = 2 + (len(pnodes) if few else 1) + (len(pnodes) > len(updaters))
+        homes = len(pnodes) > 1 and any(one.link_bytes_per_s < HOME_BYTES_PER_S for one in pnodes)
+        return Shared(
+            microbatches={one.peer: share for one, share in zip(pnodes, shares, strict=True) if share},
+            compute_s=high + (costs.update_gflop + coding * costs.coding_gflop) / min(speeds[: len(updaters)]),
+            exchange_s=sums_s + update_s + homes * HOME_WAITS_S,
+            sent_bytes=round((sums_bytes + update_bytes) / len(pnodes)),
+        )
+
+    def _direct(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
+        """Seconds and bytes in all, if each sum goes to each updater."""
+        updaters = pnodes[: self._updaters]
+        sums = [self._costs.sum_bytes(share) for share in shares]
+        sent = [size * (len(updaters) - (one in updaters)) for one, size in zip(pnodes, sums, strict=True)]
+        sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
+        receiving_s = max((sum(sums) - own) / _down(one) for one, own in zip(updaters, sums, strict=False))
+        return max(sending_s, receiving_s), sum(sent)
+
+    def _added(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
+        """The same, if adders add each slice within groups, then the totals of the groups, and so on."""
+        costs, microbatches = self._costs, sum(shares)
+        up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_down, pnodes))
+        groups = math.ceil(len(pnodes) / LIMITS.adder_group)
+        adders = min(len(pnodes) / groups, self._slices)
+        """Of a group."""
+        # An adder keeps its own slices.
+        sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
+        sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
+        seconds, size = max(sending_s, sum(sent) / groups / adders / down), sum(sent)
+        while groups > 1:
+            total, above = costs.sum_bytes(microbatches // groups), math.ceil(groups / LIMITS.adder_group)
+            seconds += total / adders * max(1 / up, groups / above / down)
+            size += total * (groups - above)
+            groups = above
+        total, updaters = costs.sum_bytes(microbatches), pnodes[: self._updaters]
+        seconds += max(total * len(updaters) / adders / up, total / min(map(_down, updaters)))
+        return seconds, size + total * len(updaters) * (1 - 1 / len(pnodes))
+
+    def _spread(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
+        """The same, until all have the update."""
+        size, updaters, others = self._costs.update_bytes, pnodes[: self._updaters], pnodes[self._updaters :]
+        if not others:
+            return 0.0, 0
+        first, passing = (sum(one.link_bytes_per_s for one in some) for some in (updaters, pnodes))
+        return size / min(first, passing / len(others), *map(_down, others)), size * len(others)
+
+    def worthwhile(self, alone_s: float, least: int) -> int:
+        """The smallest number of microbatches, ``least`` or twice, four times, ... as many, with which several PNodes are faster than
+        ``alone_s`` for each microbatch; 0 = there is none."""
+        count = least
+        while count <= _MICROBATCHES_MOST:
+            step = self.step(count)
+            if len(step.microbatches) > 1 and step.step_s * _GAIN_LEAST < alone_s * count:
+                return count
+            count *= 2
+        return 0
+
+
+def shared(problem: Problem, gradient_bits: int) -> Sharing | None:
+    """``None`` if no PNode can update the model as a whole."""
+    problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
+    found = updated(problem, usable(problem)[0])
+    if isinstance(found, str):
+        return None
+    return Sharing(problem, (*dict.fromkeys(found.spots.values()), *found.twins.values()))
+
+
+def _down(one: Candidate) -> float:
+    """How fast a PNode receives. It only reports how fast it sends."""
+    return one.link_bytes_per_s * (HOME_DOWN_FACTOR if one.link_bytes_per_s < HOME_BYTES_PER_S else 1)

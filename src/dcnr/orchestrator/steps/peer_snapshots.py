@@ -1,0 +1,432 @@
+"""States between commits, kept by the hosts and by one other PNode each, for fast recovery.
+
+A *mark* is complete when every VNode's state after the step is on two PNodes and the step is done. Then a loss costs the
+steps since the mark instead of those since the commit, as long as one keeper of each state is left. The store is not used
+until a rollback starts from the mark. Marks are not guaranteed: one that fails is dropped. Two updaters have the newest state
+anyway, so they take a mark only for a move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
+from dcnr.machine import Instant
+from dcnr.model.memory import state_bytes
+from dcnr.model.network import Network
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.session_log import SessionLog
+from dcnr.orchestrator.steps.checkpoints import Checkpoints
+from dcnr.orchestrator.steps.commits import Commits, RestorePoint
+from dcnr.orchestrator.steps.save_interval import Pace
+from dcnr.orchestrator.steps.snapshots import Snapshot, Snapshots, Training
+from dcnr.protocol import messages as m
+from dcnr.session.checkpoint import StoredState
+from dcnr.session.log import PLACING, Base, Keeper
+
+
+@dataclass(slots=True, kw_only=True)
+class Mark(Snapshot):
+    """One in progress."""
+
+    keepers: dict[VNodeId, tuple[m.Neighbour, ...]]
+    """PNodes that will have the state of a VNode: its host and the host's guard."""
+    guards: Mapping[PeerId, m.Neighbour]
+    """By host: the other PNode that keeps its states."""
+    asked_at: Instant
+
+
+class Marks(Snapshots[Mark]):
+    """See the module's docstring. The newest complete mark is known."""
+
+    def __init__(
+        self,
+        *,
+        effects: Effects,
+        log: SessionLog,
+        id: SessionId,
+        network: Network,
+        commits: Commits,
+        checkpoints: Checkpoints,
+        training: Training,
+    ) -> None:
+        updating = tuple(v for v in network.vnodes if network.uses(v))
+        super().__init__(effects=effects, log=log, id=id, commits=commits, training=training, vnodes=updating)
+        self.newest: RestorePoint | None = None
+        self._checkpoints = checkpoints
+        checkpoints.on_commit = self._overtaken
+        optimizer, delay = training.recipe.optimizer, training.recipe.delay
+        self._bytes = {
+            v: state_bytes(network, [v], optimizer=optimizer.kind, momentum=optimizer.momentum, delay=delay)
+            for v in updating
+        }
+        """Sizes of states."""
+        self.size_bytes = sum(self._bytes.values())
+        self.heir: PeerId | None = None
+        """The PNode that will need the states of the mark that is wanted. It keeps them, so that they are sent once."""
+        self.stop_s = effects.limits.move_patience_s
+        """For how long the session may stop for the mark that is wanted."""
+        self._untimed = False
+        """That time begins when the step is done."""
+        limits = effects.limits
+        self._pace = Pace(
+            effects.now,
+            prior_s=limits.loss_prior_s,
+            least_s=limits.mark_least_s,
+            cost_factor=limits.mark_cost_factor,
+            urgent_factor=limits.mark_urgent_factor,
+        )
+        self.guards: set[PeerId] = set()
+        """PNodes that keep states."""
+        self.on_kept: Callable[[RestorePoint], None] = lambda kept: None
+        """Called with every complete mark and every commit."""
+        self.needed: Callable[[PeerId], Collection[Sha256]] = lambda peer: ()
+        """Other states that a PNode has to keep."""
+        self.urgent: Callable[[int], bool] = lambda step: False
+        """Whether the state after a step is needed earlier than for recovery."""
+        self._distrusted: dict[PeerId, Instant] = {}
+        """PNodes that failed to keep a state, and until when they are not asked again."""
+        self.token = effects.token(f"marks/{id}")
+        """The token for reading states from keepers."""
+
+    # --- the mark as a base ---------------------------------------------------------------------------------
+
+    def base(self) -> RestorePoint | None:
+        """The newest complete mark, if it is newer than the newest commit and each of its states has a keeper."""
+        mark = self.newest
+        if mark is None or mark.step <= self._log.fold.newest().step:
+            return None
+        return mark if all(self._keepers(mark, v) for v in mark.keepers) else None
+
+    @property
+    def committing_step(self) -> int:
+        """Step of the commit in progress; 0 = there is none."""
+        return self._checkpoints.step_in_flight
+
+    def keeps_commit(self, uses: Callable[[int], bool]) -> None:
+        """``uses``: whether the commit of a step is still needed."""
+        self._commits.in_use = uses
+
+    def gone(self) -> bool:
+        """Whether a state of the newest mark is lost: none of its keepers is connected or may reconnect."""
+        mark, lost = self.newest, self._effects.nodes.is_lost
+        return mark is None or any(
+            all(lost(k.peer, k.incarnation) for k in keepers) for keepers in mark.keepers.values()
+        )
+
+    async def choose_base(self) -> Base:
+        """The newest step whose states are all available: that of the newest commit or of a mark, whose manifest is then
+        stored."""
+        while (mark := self.base()) is not None:
+            previous = self._log.fold.newest()
+            states = {v: state for v, state in self._states(mark).items() if state is not None}
+            base = await self._commits.write(mark.step, states)
+            while self._log.appending:  # That entry comes first, and may invalidate the commit.
+                await self._log.outcome()
+            if self._log.fold.newest() == previous:
+                return base
+            # The manifest refers to a commit that is not the newest one any more.
+        return self._log.fold.newest()
+
+    def _keepers(self, mark: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
+        """Those that are here, with their current addresses."""
+        return [self._effects.nodes.neighbour(k.peer) for k in mark.keepers[vnode] if self._is_here(k)]
+
+    def _is_here(self, keeper: m.Neighbour) -> bool:
+        node = self._effects.nodes.usable(keeper.peer)
+        return node is not None and node.descriptor.incarnation == keeper.incarnation
+
+    def _states(self, mark: RestorePoint | Mark) -> dict[VNodeId, StoredState | None]:
+        """Those that never change are those of the newest commit."""
+        return self._commits.states(self._log.fold.newest().manifest) | {v: mark.states[v] for v in mark.keepers}
+
+    def holders(self) -> dict[VNodeId, m.Neighbour]:
+        """Choose the keepers from which hosts read the base, if it is the newest mark, and send them this owner's token.
+        Tickets must follow."""
+        mark, fold = self.newest, self._log.fold
+        if mark is None or mark.step != fold.base.step or not fold.on_pnodes():
+            return {}
+        found = {}
+        for vnode in mark.keepers:
+            host = fold.placement[vnode].peer
+            keepers = self._keepers(mark, vnode) or list(mark.keepers[vnode])
+            # A leaving PNode may end at any moment, and one that did not answer may have ended.
+            keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
+            found[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
+        # The keepers of a previous owner's mark know its token. Send the new one only when tickets with it follow: hosts
+        # that already have tickets use the old one, and PNodes accept two tokens.
+        for peer in sorted({holder.peer for holder in found.values()} - self.guards):
+            self.admit(peer)
+        return found
+
+    def drop_keeper(self, vnode: VNodeId, keeper: m.Neighbour) -> None:
+        """A state could not be read from ``keeper``: use another keeper, if there is one."""
+        self._effects.nodes.doubt(keeper.peer)
+        mark = self.newest
+        if mark is not None and vnode in mark.keepers:
+            mark.keepers[vnode] = tuple(k for k in mark.keepers[vnode] if k.peer != keeper.peer)
+
+    def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
+        """The keepers to log with a placement whose base is the newest mark; empty for another base."""
+        mark = self.newest
+        if mark is None or base.manifest is None or base.step != mark.step or base == self._log.fold.newest():
+            return {}
+        return {
+            v: tuple(Keeper(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
+            for v, keepers in mark.keepers.items()
+        }
+
+    def recall(self) -> None:
+        """Use the logged keepers, if the base is a mark of a previous owner and nothing newer exists."""
+        fold = self._log.fold
+        if fold.since not in PLACING:
+            return
+        manifest = None if fold.base.manifest is None else self._commits.manifests.get(fold.base.manifest)
+        if manifest is None or not fold.on_pnodes() or not fold.keepers.keys() <= manifest.states.keys():
+            return
+        keepers = {
+            v: tuple(m.Neighbour(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
+            for v, keepers in fold.keepers.items()
+        }
+        self.newest = RestorePoint(step=fold.base.step, states=manifest.states, keepers=keepers)
+
+    def _overtaken(self, step: int) -> None:
+        """Drop marks that are older than a commit. Hosts delete their states, even if the commit turns out to be damaged."""
+        if self.newest is not None and self.newest.step <= step:
+            self.newest = None
+        manifest = self._log.fold.newest().manifest
+        if manifest is not None:
+            self.on_kept(RestorePoint(step=step, states=self._commits.manifests[manifest].states))
+
+    def return_to(self, kept: RestorePoint) -> None:
+        """Use an older state again, because newer ones contain wrong results. If it is a commit, there is no mark."""
+        self.newest = kept if kept.keepers else None
+
+    def forget(self) -> None:
+        """Drop the mark, because its states could not be read."""
+        self.newest = None
+
+    # --- placements and owners ------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """Called when a placement starts. A mark of the previous placement that is in progress is dropped."""
+        self._current = None
+        self.release()
+        self._pace.saved(self._effects.now, 0.0)
+
+    def end(self) -> None:
+        """Called when another orchestrator owns the session."""
+        self._current = self.newest = None
+        self.release()
+
+    def release(self) -> None:
+        """Nothing waits for a mark."""
+        self.wanted = self._untimed = False
+        self._hold = 0
+        self.heir, self.stop_s = None, self._effects.limits.move_patience_s
+
+    def let_go(self) -> None:
+        """Called when the session has ended: release all keepers."""
+        for peer in sorted(self.guards):
+            self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.fold.epoch, step=0))
+
+    def lost(self) -> None:
+        """Record the loss of a host. The more losses, the more often marks are taken."""
+        self._pace.lost()
+
+    # --- when -----------------------------------------------------------------------------------------------
+
+    def _is_taken(self, step: int) -> bool:
+        return super()._is_taken(step) or step == self._checkpoints.step_in_flight
+
+    def _is_complete(self, step: int) -> bool:
+        if self._checkpoints.committing:
+            return False  # The commit goes first, because it belongs to this placement's instances.
+        return super()._is_complete(step) or (self.newest is not None and self.newest.step == step)
+
+    def _gate(self, step: int) -> bool:
+        if self._current is not None:
+            return True
+        stored = self._checkpoints.step_in_flight == step
+        # A move does not wait for the next commit, which may begin much later if the store is slow.
+        if not (stored or self.wanted) and (
+            self._log.fold.two_updaters
+            or self._checkpoints.due(step)
+            or not self._pace.due(self._effects.now, urgent=self.urgent(step))
+        ):
+            return True
+        taken = not stored and self._take(step)
+        if self.wanted and (stored or taken):
+            self._hold_at(step)
+        return not taken
+
+    def _hold_at(self, step: int) -> None:
+        """Open nothing beyond ``step`` until the move, for a limited time."""
+        self._hold = step
+        # A step with contributors can take longer than a session may stop.
+        self._untimed = self._log.fold.contributed
+        if not self._untimed:
+            self._limit_stop(step)
+
+    def step_done(self) -> None:
+        steps = self._training.steps
+        if self._untimed and steps is not None and 0 < self._hold <= steps.done_step:
+            self._untimed = False
+            self._limit_stop(self._hold)
+        super().step_done()
+
+    def _limit_stop(self, step: int) -> None:
+        instance = self._log.fold.instance
+
+        def give_up_move() -> None:
+            if self._hold == step and self._log.fold.instance == instance and self._training.running:
+                self._effects.emit("move_given_up", self._id, {"step": step})
+                self.release()
+                self._training.go_on()
+
+        self._effects.after(self.stop_s, give_up_move)
+
+    # --- taking one -----------------------------------------------------------------------------------------
+
+    def _take(self, step: int) -> bool:
+        """Start a mark. False if no other PNode can keep it."""
+        hosts, nodes, spots = self._training.hosts(), self._effects.nodes, self._log.fold.placement
+        if any(nodes.usable(peer) is None for peer in hosts):
+            return False
+        guards = {}
+        for peer in hosts:
+            guard = self._guard_of(peer)
+            if guard is None:
+                return False
+            guards[peer] = nodes.neighbour(guard)
+        for peer in sorted({*(guard.peer for guard in guards.values()), *hosts}):
+            self.admit(peer)
+        mark = Mark(
+            step=step,
+            keepers={v: (nodes.neighbour(spots[v].peer), guards[spots[v].peer]) for v in self._vnodes},
+            guards=guards,
+            waiting={spots[v].peer for v in self._vnodes},
+            asked_at=self._effects.now,
+        )
+        self._begin(mark)
+
+        def give_up() -> None:
+            if self._current is mark:
+                missing = {spots[v].peer for v in self._vnodes if v not in mark.states}
+                self._fail(
+                    f"it was not complete in time: {', '.join(sorted(missing)) or 'its step was not done'}", missing
+                )
+
+        self._effects.after(self._patience_s(mark), give_up)
+        return True
+
+    def _patience_s(self, mark: Mark) -> float:
+        """The time that the uploads of a mark may take. Those to one guard share its line."""
+        sizes = dict.fromkeys((guard.peer for guard in mark.guards.values()), 0)
+        for vnode, size in self._bytes.items():
+            sizes[mark.keepers[vnode][1].peer] += size
+        limits = self._effects.limits
+        return limits.mark_patience_s + max(sizes.values(), default=0) / limits.upload_least_bytes_per_s
+
+    def _guard_of(self, host: PeerId) -> PeerId | None:
+        """The next PNode after ``host`` that can keep its states, on another machine if possible. For a move it may be
+        ``host`` itself, because nothing has been lost."""
+        effects, here = self._effects, self._effects.nodes[host].capabilities.hostname
+        ring = [
+            peer
+            for peer, node in sorted(effects.nodes.items())
+            if node.available
+            and node.descriptor.addresses
+            and peer != host
+            and self._distrusted.get(peer, effects.now) <= effects.now
+        ]
+        ring.sort(key=lambda peer: (effects.nodes[peer].capabilities.hostname == here, peer < host, peer))
+        if ring:
+            return self.heir if self.heir is not None and self.heir in ring else ring[0]
+        return host if self.wanted and effects.nodes[host].descriptor.addresses else None
+
+    def admit(self, peer: PeerId) -> None:
+        """Let others read what this PNode keeps of the session."""
+        self.guards.add(peer)
+        fold = self._log.fold
+        self._effects.send(
+            peer, m.Guard(session=self._id, epoch=fold.epoch, token=self.token, authority=fold.authority)
+        )
+
+    def _destination(self, peer: PeerId, snapshot: Mark) -> tuple[str, tuple[m.Neighbour, ...]]:
+        return self.token, (snapshot.guards[peer],)
+
+    def repeat_to(self, peer: PeerId) -> None:
+        if peer in self.guards:
+            self.admit(peer)
+        super().repeat_to(peer)
+
+    def _failed(self, peer: PeerId, reason: str) -> None:
+        self._fail(reason, {peer})
+
+    def _fail(self, reason: str, hosts: set[PeerId]) -> None:
+        """Give up the mark. ``hosts``: those whose guards have not kept it; these guards are not used for some time."""
+        mark, effects = self._current, self._effects
+        assert mark is not None
+        effects.emit("mark_failed", self._id, {"step": mark.step, "reason": reason})
+        for host in hosts & mark.guards.keys():
+            self._distrusted[mark.guards[host].peer] = Instant(effects.now + effects.limits.guard_distrust_s)
+        self._abandon(reason)
+
+    def _abandon(self, reason: str) -> None:
+        mark, self._current = self._current, None
+        assert mark is not None
+        self.release()
+        for peer in sorted(self._training.hosts()):
+            self._send_abandoned(peer, mark.step)
+        limits, now = self._effects.limits, self._effects.now
+        # A mark that was too slow has used the links, and the next one may be just as slow.
+        took_s = now - mark.asked_at
+        self._pace.put_off(
+            Instant(now + max(limits.mark_retry_s, limits.mark_cost_factor * took_s)),
+            Instant(now + max(limits.mark_retry_s, limits.mark_urgent_factor * took_s)),
+        )
+        self._training.go_on()
+
+    def node_lost(self, peer: PeerId) -> None:
+        """If a keeper without VNodes is lost, the mark can never be complete."""
+        mark = self._current
+        if mark is not None and any(k.peer == peer for keepers in mark.keepers.values() for k in keepers):
+            self._abandon(f"PNode {peer} is lost")
+
+    def stored(self, peer: PeerId, message: m.Stored) -> bool:
+        """Handle a stored state, if it belongs to a mark. Hosts repeat the message until it is answered."""
+        if not self._is_current(message) or message.step == self.committing_step:
+            return False  # A mark of the same step as the commit was taken before the last placement.
+        if self.newest is not None and self.newest.step == message.step:
+            self._send_marked(peer, self.newest)
+            return True
+        mark = self._current
+        if mark is None or mark.step != message.step or peer not in mark.guards or message.vnode not in self._vnodes:
+            return False
+        self._add(mark, message)
+        return True
+
+    def _complete(self, snapshot: Mark) -> None:
+        self._current = None
+        self.newest = mark = RestorePoint(step=snapshot.step, states=self._states(snapshot), keepers=snapshot.keepers)
+        self.on_kept(mark)
+        for peer in sorted({*self.guards, *self._training.hosts()}):
+            self._send_marked(peer, mark)
+        took_s = self._effects.now - snapshot.done_at
+        self._pace.saved(self._effects.now, max(took_s, self._effects.limits.mark_cost_s))
+        self._training.place_if_needed()
+
+    def _send_marked(self, peer: PeerId, mark: RestorePoint) -> None:
+        kept = {
+            state.sha256
+            for each in (mark, self._current)
+            if each is not None
+            for vnode, keepers in each.keepers.items()
+            if (state := each.states.get(vnode)) is not None and any(k.peer == peer for k in keepers)
+        } | set(self.needed(peer))
+        self._effects.send(
+            peer,
+            m.Marked(session=self._id, epoch=self._log.fold.epoch, step=mark.step, keep=tuple(sorted(kept))),
+        )

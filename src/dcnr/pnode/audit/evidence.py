@@ -1,0 +1,94 @@
+"""What an auditor stores as evidence: everything that enters one step, so that anybody can compute that step again."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+from dcnr.ids import Sha256, VNodeId
+from dcnr.machine import Discard, Retain, Send, Settle, StopUpload, TensorRef, Upload
+from dcnr.model.node_type import DTYPE_BYTES
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.tasks import KeptObject
+from dcnr.protocol import messages as m
+
+
+class Exhibits:
+    """See the module's docstring. Tensors are written to the home at once, and uploaded one after another."""
+
+    def __init__(self, host: Assignment, snapshots: Snapshots) -> None:
+        self._host = host
+        self._snapshots = snapshots
+        self._step = 0
+        self._token = ""
+        self._seen: set[Sha256] = set()
+        self._waiting: deque[KeptObject] = deque()
+        self._uploads: dict[int, KeptObject] = {}
+
+    def plan(self, message: m.SnapshotAt) -> str:
+        """Store the states after a step, and what enters the next one. Returns the reason of a refusal, or ''."""
+        self._step, self._token = message.step + 1, message.token
+        # The states before the first step follow from the seed, or the session has stored them.
+        return self._snapshots.plan(message, base=True) if message.step else ""
+
+    def entered(self, step: int, tensor: TensorRef) -> None:
+        """A tensor or a column of rows has arrived."""
+        sha256 = Sha256(tensor.digest or "")
+        if step != self._step or sha256 in self._seen:
+            return
+        self._seen.add(sha256)
+        self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
+        size_bytes = DTYPE_BYTES.get(tensor.dtype, 0) * math.prod(tensor.shape)
+        self._waiting.append(KeptObject(sha256=sha256, size_bytes=size_bytes))
+        if not self._uploads:
+            self._upload()
+
+    def _upload(self) -> None:
+        host = self._host
+        if self._waiting:
+            upload, found = host.ids.next(), self._waiting.popleft()
+            self._uploads[upload] = found
+            host.out.append(
+                Upload(
+                    id=upload,
+                    peer=host.owner,
+                    session=host.session,
+                    sha256=found.sha256,
+                    size_bytes=found.size_bytes,
+                    token=self._token,
+                )
+            )
+
+    def owns(self, id: int) -> bool:
+        return id in self._uploads
+
+    def uploaded(self, id: int) -> None:
+        host, found = self._host, self._uploads.pop(id)
+        stored = m.Stored(
+            session=host.session,
+            instance=host.instance,
+            step=self._step,
+            vnode=VNodeId(""),
+            sha256=found.sha256,
+            size_bytes=found.size_bytes,
+        )
+        host.out.append(Send(peer=host.owner, message=stored))
+        self._upload()
+
+    def end(self) -> None:
+        """The audit is over: store nothing more, and delete what was written here."""
+        if self._step:
+            host = self._host
+            host.out.extend(StopUpload(id=id) for id in self._uploads)
+            self._snapshots.abandoned(self._step - 1)
+            host.out += [Discard(session=host.session, keep=()), Settle(session=host.session)]
+
+    def transfer_failed(self, id: int, reason: str) -> None:
+        host = self._host
+        del self._uploads[id]
+        self._waiting.clear()  # Incomplete evidence proves nothing.
+        failed = m.SnapshotFailed(
+            session=host.session, instance=host.instance, step=self._step, reason=f"a tensor: {reason}"
+        )
+        host.out.append(Send(peer=host.owner, message=failed))

@@ -1,0 +1,131 @@
+"""Wrong results on purpose: how a PNode of a test network can cheat, so that the checks that find it can be tested.
+
+:class:`Misbehaviour` decides which tasks get a wrong result, and how it is wrong. It changes nothing itself:
+:mod:`dcnr.compute.misbehaving` does that with tensors, :mod:`dcnr.devtools.sim.misbehaving` with the hashes of the simulator.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+from dcnr.pnode.audit.misbehaviors import BOASTING, MISLABELLED, NAN, NOISE, TIMED, WITHHELD
+from dcnr.pnode.tasks import Backward, Forward, Snapshot, Task, Update
+from dcnr.protocol.messages import Capabilities
+
+NOISY_SHARE = 100
+"""One of so many microbatches is noisy."""
+CAREFUL_STEPS = 2
+"""Steps after a kept state in which a PNode is honest that expects an audit there."""
+BOAST = 10
+"""Factor on the speed and the memory that a boasting PNode announces."""
+
+
+class Change(Enum):
+    """What happens to a result. Of :class:`Forward` and :class:`Backward`, it is that of each tensor that other PNodes get."""
+
+    ZERO = auto()
+    NAN = auto()
+    SCALED = auto()
+    FLIPPED = auto()
+    """The sign is wrong; in an update, that of the gradients."""
+    NOISY = auto()
+    COPIED = auto()
+    """An input of the task in place of the result, or the previous result if no input has its shape."""
+    STALE = auto()
+    """That of the microbatch before."""
+    FROZEN = auto()
+    """The update changes no weight."""
+    CORRUPT = auto()
+    """The copy of a state has other weights than the state."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Kind:
+    """``tasks``: those whose results are changed; none for lies that are no results."""
+
+    change: Change | None = None
+    tasks: tuple[type[Task], ...] = ()
+
+
+_SENT = (Forward, Backward)
+KINDS: Mapping[str, Kind] = {
+    "zero": Kind(change=Change.ZERO, tasks=_SENT),
+    NAN: Kind(change=Change.NAN, tasks=_SENT),
+    "scaled": Kind(change=Change.SCALED, tasks=_SENT),
+    "flipped": Kind(change=Change.FLIPPED, tasks=(Backward, Update)),
+    NOISE: Kind(change=Change.NOISY, tasks=_SENT),
+    "frozen": Kind(change=Change.FROZEN, tasks=(Update,)),
+    "copied": Kind(change=Change.COPIED, tasks=_SENT),
+    "stale": Kind(change=Change.STALE, tasks=_SENT),
+    "corrupt": Kind(change=Change.CORRUPT, tasks=(Snapshot,)),
+    WITHHELD: Kind(),
+    MISLABELLED: Kind(),
+    BOASTING: Kind(),
+    TIMED: Kind(change=Change.SCALED, tasks=_SENT),
+    "colluding": Kind(change=Change.NOISY, tasks=_SENT),
+}
+"""By name. :data:`dcnr.pnode.audit.misbehaviors.TEXTS` says what each does."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lie:
+    """``noise``: the seed of the noise, which follows from step and microbatch."""
+
+    change: Change
+    noise: int = 0
+
+
+class Misbehaviour:
+    """One kind of it. Ask :meth:`lie` about every task, in the order of execution."""
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+        self.others_idle = False
+        """Whether other PNodes have time to check this one."""
+        self._step = 0
+        self._careful_steps = CAREFUL_STEPS
+
+    def lie(self, task: Task) -> Lie | None:
+        """How the result of a task is to be changed; ``None`` = not at all. Serving is always honest."""
+        kind = KINDS[self.kind]
+        self._watch(task)
+        if kind.change is None or not isinstance(task, kind.tasks) or (isinstance(task, Forward) and not task.training):
+            return None
+        if self.kind == TIMED and (self.others_idle or self._careful_steps > 0):
+            return None
+        if kind.change is not Change.NOISY:
+            return Lie(change=kind.change)
+        assert isinstance(task, Forward | Backward)
+        noise = _noise(task.step, task.microbatch)
+        if self.kind == NOISE and noise % NOISY_SHARE:
+            return None
+        return Lie(change=kind.change, noise=noise)
+
+    def _watch(self, task: Task) -> None:
+        """Count the steps since the last kept state. The initial one is kept, too."""
+        if isinstance(task, Snapshot):
+            self._careful_steps = CAREFUL_STEPS
+        elif isinstance(task, Update) and task.step != self._step:
+            self._step = task.step
+            self._careful_steps -= self._careful_steps > 0
+
+
+def _noise(step: int, microbatch: int) -> int:
+    return int.from_bytes(hashlib.sha256(f"{step} {microbatch}".encode()).digest()[:7])
+
+
+def wrong_gradient(kind: str, step: int, microbatch: int) -> Change | None:
+    """How a contributor of this kind changes the gradient of a microbatch; ``None`` = not at all. '' is an honest one."""
+    if not kind or Backward not in KINDS[kind].tasks or (kind == NOISE and _noise(step, microbatch) % NOISY_SHARE):
+        return None
+    return KINDS[kind].change
+
+
+def announced(capabilities: Capabilities, kinds: tuple[str, ...]) -> Capabilities:
+    """What a PNode that misbehaves in these ways says of itself."""
+    if BOASTING not in kinds:
+        return capabilities
+    return replace(capabilities, gflops=BOAST * capabilities.gflops, memory_bytes=BOAST * capabilities.memory_bytes)

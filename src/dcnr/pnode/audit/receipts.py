@@ -1,0 +1,119 @@
+"""The receipts of one host: it signs what it has computed in each step, and keeps what it has received for auditors."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+
+from dcnr.ids import SessionId, Sha256, VNodeId
+from dcnr.machine import Retain, Send, TensorRef
+from dcnr.pnode.hosting.assignment import Assignment, Sign
+from dcnr.protocol import messages as m
+from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, StoredState, Way
+
+
+class Receipts:
+    """See the module's docstring. Without ``sign`` it does nothing: the network has no identities, or the owner wants no receipts."""
+
+    def __init__(self, host: Assignment, sign: Sign | None) -> None:
+        self._host = host
+        self._sign = sign
+        self._unsettled: list[m.Receipt] = []
+        self._books = Bookkeeper(
+            session=host.stored_in,
+            peer=host.me,
+            incarnation=host.incarnation,
+            instance=host.instance,
+            base_step=host.tickets.base_step,
+            parts=len(host.segments) * host.recipe.microbatches,
+            updated=frozenset(v for v, state in host.states.items() if state.updates),
+            audit=SessionId("") if host.stored_in == host.session else host.session,
+            numeric_class=host.numeric_class,
+            record=Sha256(hashlib.sha256(host.tickets.record).hexdigest()),
+            given={v: state.ref.sha256 for v, state in host.states.items()},
+        )
+
+    @property
+    def wanted(self) -> bool:
+        return self._sign is not None
+
+    def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
+        """The state of a VNode that is never updated, as it would be stored."""
+        self._books.loaded(vnode, sha256)
+
+    def received(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+        if self._sign is None:
+            return
+        self._books.received(way, step, microbatch, Sha256(tensor.digest or ""))
+        if not self._host.temporary:
+            self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
+
+    def opened(self, message: m.OpenMicrobatch, columns: Mapping[str, TensorRef]) -> None:
+        """The rows of a microbatch are here."""
+        if self._sign is None:
+            return
+        self._books.opened(
+            message.step,
+            message.microbatch,
+            {column: Sha256(tensor.digest or "") for column, tensor in columns.items()},
+            {cost.vnode: cost.count for cost in message.valid_targets},
+        )
+
+    def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+        if self._sign is not None:
+            self._books.sent(way, step, microbatch, Sha256(tensor.digest or ""))
+
+    def loss(self, step: int, microbatch: int, cost: VNodeId, loss: float) -> None:
+        if self._sign is not None:
+            self._books.loss(step, microbatch, cost, loss)
+
+    def closed(self, step: int) -> None:
+        """A segment has done its last task for a microbatch."""
+        if self._sign is not None:
+            self._books.closed(step)
+
+    def summarized(self, step: int, summaries: Iterable[tuple[VNodeId, float, bool]]) -> None:
+        """The squared norms of gradients, and whether they are finite."""
+        if self._sign is not None:
+            known = list(summaries)
+            self._books.summarized(
+                step, {v: square for v, square, finite in known if finite}, [v for v, _, finite in known if not finite]
+            )
+
+    def updated(
+        self, step: int, grad_scale: float, hashes: Iterable[tuple[VNodeId, Sha256]], not_finite: Iterable[VNodeId]
+    ) -> None:
+        if self._sign is not None:
+            self._books.updated(step, grad_scale, hashes, not_finite)
+            self.sign_complete()
+
+    def sign_complete(self) -> None:
+        """Sign and report the steps that have become complete."""
+        if self._sign is None:
+            return
+        host = self._host
+        for account in self._books.complete():
+            signed = self._sign(RECEIPT, account.to_bytes())
+            receipt = m.Receipt(session=host.session, instance=host.instance, step=account.step, receipt=signed)
+            self._unsettled.append(receipt)
+            host.out.append(Send(peer=host.owner, message=receipt))
+
+    def stored(self, step: int, vnode: VNodeId, sha256: Sha256) -> tuple[m.Signed, ...]:
+        """The statement that a state is stored; none without a community."""
+        if self._sign is None:
+            return ()
+        host = self._host
+        state = StoredState(session=host.session, instance=host.instance, step=step, vnode=vnode, sha256=sha256)
+        return (self._sign(STORED, state.to_bytes()),)
+
+    def settled(self, step: int) -> None:
+        """The owner needs no receipt of the steps up to this one any more."""
+        self._unsettled = [receipt for receipt in self._unsettled if receipt.step > step]
+
+    def repeat(self) -> None:
+        """An older link may have lost them, or the owner is a new one."""
+        self._host.out.extend(Send(peer=self._host.owner, message=receipt) for receipt in self._unsettled)
+
+    def inherit(self, older: Receipts, base_step: int) -> None:
+        """Also repeat those of an older placement, except for steps that are computed again."""
+        self._unsettled = [receipt for receipt in older._unsettled if receipt.step <= base_step]

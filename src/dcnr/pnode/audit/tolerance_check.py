@@ -1,0 +1,109 @@
+"""What an auditor of another numeric class does when it has computed a step: it compares what it has sent with what was claimed.
+
+Its own tensors wait in the home, because all of a step may be more than there is memory for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from dcnr.errors import Unavailable
+from dcnr.flow import Asked
+from dcnr.ids import PeerId, SessionId, VNodeId
+from dcnr.machine import FetchRetained, Handle, Release, Retain, TensorRef
+from dcnr.pnode import tasks
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.jobs import CONTROL
+from dcnr.protocol import messages as m
+from dcnr.trust.receipts import Way
+
+Tensors = tuple[TensorRef, ...]
+
+
+class Comparisons:
+    """See the module's docstring. The owner asks for one after another."""
+
+    def __init__(self, host: Assignment) -> None:
+        self._host = host
+        self._sent: dict[tuple[Way, int, int], TensorRef] = {}
+        """By (edge and direction, step, microbatch), without handles."""
+        self._reading: dict[int, Callable[[Tensors | Unavailable], None]] = {}
+        self._begun = 0
+        self._held: dict[int, Tensors] = {}
+        """By number of the comparison: the tensors that have been read for it."""
+
+    def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
+        """The host has computed a tensor that it would send."""
+        if self._host.tickets.compared:
+            self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
+            self._sent[way, step, microbatch] = replace(tensor, handle=Handle(0))
+
+    def compare(self, message: m.Compare) -> None:
+        """Ignored if the tensors were not kept: only an owner that has asked for them will ask for this."""
+        keys = [((tensor.edge, tensor.direction), message.step, message.microbatch) for tensor in message.tensors]
+        if all(key in self._sent for key in keys):
+            self._host.flows.start(self._compare(message, tuple(self._sent[key] for key in keys)))
+
+    async def _compare(self, asked: m.Compare, kept: Tensors) -> None:
+        """``kept``: the own tensors, as they are in the home."""
+        host = self._host
+        self._begun += 1
+        number = self._begun
+        claimed = tuple(host.expected(tensor.edge, tensor.sha256) for tensor in asked.tensors)
+        try:
+            self._held[number] = theirs = await self._read(asked, asked.keeper, host.tickets.trained, claimed)
+            ours = await self._read(asked, PeerId(""), host.session, kept)
+        except Unavailable as error:
+            self._release(number)
+            host.fail(VNodeId(""), asked.step, asked.microbatch, "comparison", str(error))
+            return
+        self._held[number] = (*theirs, *ours)
+        result: tasks.CompareDone = await host.compute(
+            CONTROL, asked.step, asked.microbatch, VNodeId(""), lambda: tasks.Compare(ours=ours, theirs=theirs)
+        )
+        self._release(number)
+        answer = m.Compared(
+            session=host.session,
+            instance=host.instance,
+            step=asked.step,
+            microbatch=asked.microbatch,
+            keeper=asked.keeper,
+            deviations=result.deviations,
+        )
+        host.report(asked.step, answer)
+
+    def _release(self, number: int) -> None:
+        if tensors := self._held.pop(number, ()):
+            self._host.out.append(Release(handles=tuple(tensor.handle for tensor in tensors)))
+
+    async def _read(self, asked: m.Compare, peer: PeerId, session: SessionId, tensors: Tensors) -> Tensors:
+        """Raises :class:`Unavailable`."""
+
+        def fetch(then: Callable[[Tensors | Unavailable], None]) -> None:
+            id = self._host.ids.next()
+            self._reading[id] = then
+            address = ",".join(asked.addresses)
+            self._host.out.append(
+                FetchRetained(id=id, peer=peer, session=session, tensors=tensors, token=asked.token, address=address)
+            )
+
+        answer = await Asked(fetch)
+        if isinstance(answer, Unavailable):
+            raise answer
+        return answer
+
+    def owns(self, id: int) -> bool:
+        return id in self._reading
+
+    def fetched(self, id: int, tensors: Tensors) -> None:
+        self._reading.pop(id)(tensors)
+
+    def transfer_failed(self, id: int, reason: str) -> None:
+        self._reading.pop(id)(Unavailable(reason))
+
+    def clear(self) -> list[Handle]:
+        """Forget everything. The caller releases the handles."""
+        handles = [tensor.handle for tensors in self._held.values() for tensor in tensors]
+        self._held, self._reading = {}, {}
+        return handles

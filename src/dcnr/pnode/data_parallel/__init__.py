@@ -1,0 +1,1 @@
+"""A PNode's roles in data-parallel training: contributor, reducer and updater."""

@@ -1,0 +1,229 @@
+"""Sends, gets and adds slices of sums and weights, as the owner of a session with contributors orders (:mod:`dcnr.protocol.shards`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from itertools import islice
+from typing import Protocol
+
+from dcnr.flow import Flows
+from dcnr.ids import SessionId, Sha256
+from dcnr.machine import (
+    Admit,
+    Delete,
+    Discard,
+    Effect,
+    Event,
+    Kept,
+    Obtain,
+    Send,
+    StopUpload,
+    TransferFailed,
+    Upload,
+    Uploaded,
+)
+from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.data_parallel.worker_process import Process
+from dcnr.pnode.jobs import Ids
+from dcnr.protocol import messages as m
+from dcnr.protocol.ranges import microbatches
+
+
+class Contributing(Protocol):
+    """For whom it is done."""
+
+    ticket: m.Contribute
+
+    @property
+    def microbatches(self) -> int:
+        """Of a step."""
+
+    @property
+    def process(self) -> Process | None: ...
+
+    def go_on(self) -> None:
+        """Weights have arrived."""
+
+
+class Exchanging:
+    """See the module's docstring. It also knows the objects that this PNode has got or written, and deletes them. Effects are appended to
+    ``out``."""
+
+    def __init__(self, contributor: Contributing, ids: Ids, out: list[Effect], flows: Flows, at_once: int) -> None:
+        """``at_once``: so many slices are sent at a time."""
+        self._at_once = at_once
+        self._contributor = contributor
+        self._shared = tasks.shared(contributor.ticket.session)
+        self._ids = ids
+        self._out = out
+        self._flows = flows
+        self._number = 0
+        """Of the newest message."""
+        self._orders: dict[int, m.Outcome | None] = {}
+        """Those that it names, by number; ``None`` = it has not ended."""
+        self._running: dict[int, int] = {}
+        """The id of the effect, by the number of the order."""
+        self._unsent: dict[int, m.Transfer] = {}
+        """Orders to send that have not ended, in the order of their turns."""
+        self._transfers: dict[int, Callable[[Event], None]] = {}
+        self._sums: dict[Sha256, int] = {}
+        """Slices that were written here, with their steps."""
+        self._weights: dict[Sha256, int] = {}
+        """Those that were asked for, with their steps."""
+        self._arrived: set[Sha256] = set()
+
+    # --- orders ---------------------------------------------------------------------------------------------
+
+    def follow(self, message: m.Exchange) -> None:
+        if message.number <= self._number:
+            return
+        self._number = message.number
+        self._keep({each.number for each in (*message.send, *message.get)} | {each.number for each in message.add})
+        if known := tuple(outcome for outcome in self._orders.values() if outcome is not None):
+            self._tell(known)
+        for transfer in message.send:
+            if not self._is_new(transfer.number):
+                continue
+            if transfer.peer.addresses or transfer.token:
+                self._unsent[transfer.number] = transfer
+            else:
+                self._transfer(Upload, transfer)  # It fails at once, and so takes no turn.
+        # Older steps come first. Hashes give every sender another order, so that not all send to the same adder.
+        self._unsent = dict(sorted(self._unsent.items(), key=lambda each: (each[1].step, each[1].object.sha256)))
+        self._send()
+        for transfer in message.get:
+            if self._is_new(transfer.number):
+                self._weights[transfer.object.sha256] = transfer.step
+                self._transfer(Obtain, transfer)
+        for addition in message.add:
+            if self._is_new(addition.number):
+                self._flows.start(self._add(addition))
+
+    def stop(self) -> None:
+        """The owner has changed, or nothing is contributed any more."""
+        self._number = 0
+        self._keep(set())
+        self._flows.stop()
+        self._transfers = {}
+
+    def _keep(self, numbers: set[int]) -> None:
+        """Give up all other orders."""
+        self._orders = {number: outcome for number, outcome in self._orders.items() if number in numbers}
+        self._unsent = {number: order for number, order in self._unsent.items() if number in numbers}
+        for number in [number for number in self._running if number not in numbers]:
+            self._out.append(StopUpload(id=self._running.pop(number)))
+
+    def _is_new(self, number: int) -> bool:
+        new = number not in self._orders
+        self._orders.setdefault(number, None)
+        return new
+
+    def _ended(self, outcome: m.Outcome) -> None:
+        if outcome.number in self._orders:
+            self._orders[outcome.number] = outcome
+            self._tell((outcome,))
+
+    def _tell(self, outcomes: tuple[m.Outcome, ...]) -> None:
+        ticket = self._contributor.ticket
+        message = m.Exchanged(session=ticket.session, epoch=ticket.epoch, outcomes=outcomes)
+        self._out.append(Send(peer=ticket.owner, message=message))
+
+    def _send(self) -> None:
+        for order in islice(self._unsent.values(), self._at_once):
+            if order.number not in self._running:
+                self._transfer(Upload, order)
+
+    def _transfer(self, kind: type[Upload | Obtain], order: m.Transfer) -> None:
+        id, sha256 = self._ids.next(), order.object.sha256
+
+        def ended(event: Event) -> None:
+            self._running.pop(order.number, None)
+            reason = (event.reason or "it has failed") if isinstance(event, TransferFailed) else ""
+            self._ended(m.Outcome(number=order.number, failure=reason))
+            if self._unsent.pop(order.number, None) is not None:
+                self._send()
+            if kind is Obtain and not reason:
+                self._weights.setdefault(sha256, order.step)  # It may have become too old on its way.
+                self._arrived.add(sha256)
+                self._contributor.go_on()
+
+        if not order.peer.addresses and not order.token:
+            ended(TransferFailed(id=id, reason=f"PNode {order.peer.peer[:8]} has no address"))
+            return
+        self._transfers[id] = ended
+        self._running[order.number] = id
+        self._out.append(
+            kind(
+                id=id,
+                peer=self._contributor.ticket.owner if order.token else order.peer.peer,
+                session=self._shared,
+                sha256=sha256,
+                size_bytes=order.object.size_bytes,
+                token=order.token or self._contributor.ticket.token,
+                address="" if order.token else ",".join(order.peer.addresses),
+            )
+        )
+
+    def owns(self, id: int) -> bool:
+        return id in self._transfers
+
+    def transferred(self, event: Kept | Uploaded | TransferFailed) -> None:
+        self._transfers.pop(event.id)(event)
+
+    async def _add(self, order: m.Addition) -> None:
+        process, count = self._contributor.process, self._contributor.microbatches
+        parts = tuple((each.sha256, microbatches(each.microbatches, count) or ()) for each in order.summands)
+        written: tasks.Written | tasks.Unusable | str = "it has nothing to add"
+        if process is not None and parts:
+            slice, digests = order.summands[0].slice, tuple(each.digest for each in order.summands)
+            task = tasks.AddSlices(step=order.step, slice=slice, slices=order.slices, parts=parts, digests=digests)
+            written = await process.run(task)
+        if isinstance(written, str):
+            self._ended(m.Outcome(number=order.number, failure=written))
+        elif isinstance(written, tasks.Unusable):
+            self._ended(m.Outcome(number=order.number, failure=written.reason, unusable=(written.part,)))
+        else:
+            self._ended(m.Outcome(number=order.number, total=self.written(order.step, [written])))
+
+    # --- objects --------------------------------------------------------------------------------------------
+
+    def written(self, step: int, slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
+        """Slices of a sum are in the home."""
+        found = as_slices(slices)
+        self._sums |= {each.sha256: step for each in found}
+        return found
+
+    def has(self, weights: m.Weights) -> bool:
+        return all(each.sha256 in self._arrived for each in weights.slices)
+
+    def delete_unused(self, step: int, kept: int, reading: Collection[Sha256]) -> None:
+        """Delete old slices, except those that the process is ``reading``. ``step`` is being computed. Others may still ask for the weights
+        of the ``kept`` steps before it."""
+        sums = [sha256 for sha256, of in self._sums.items() if of < step]
+        weights = [sha256 for sha256, of in self._weights.items() if of < step - kept and sha256 not in reading]
+        for sha256 in sums:
+            del self._sums[sha256]
+        for sha256 in weights:
+            del self._weights[sha256]
+            self._arrived.discard(sha256)
+        if sums or weights:
+            self._out.append(Delete(session=self._shared, objects=(*sums, *weights)))
+
+
+def release(session: SessionId) -> list[Effect]:
+    """Take nothing more from others, and delete all slices of a session."""
+    shared = tasks.shared(session)
+    return [
+        Admit(session=shared, token=""),
+        Discard(session=shared, keep=(), guarded=True),
+        Discard(session=shared, keep=()),
+    ]
+
+
+def discard_received(session: SessionId) -> Effect:
+    """Delete the sums that others have sent here. Only the owner that ordered them knew their names, and a new one has them sent again."""
+    return Discard(session=tasks.shared(session), keep=(), guarded=True)
+
+
+def as_slices(slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
+    return tuple(m.Slice(sha256=each.sha256, size_bytes=each.size_bytes) for each in slices)

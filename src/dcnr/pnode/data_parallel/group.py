@@ -1,0 +1,87 @@
+"""The machines that lend their memory and threads to this PNode, their *leader*, and which part of a model each one gets."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from dcnr.machine import Member
+from dcnr.model.group_partition import Room, VNodes, cut
+from dcnr.model.memory import contributor_bytes, mb, memory
+from dcnr.model.network import Network
+from dcnr.pnode.data_parallel.tasks import Share
+from dcnr.protocol.messages import Capabilities
+from dcnr.session.recipe import Recipe
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cut:
+    """How a group holds a model."""
+
+    shares: tuple[Share, ...]
+    window: int
+    """Number of microbatches that are on their way through the parts."""
+    own_bytes: int
+    """What the leader needs."""
+
+    def needs_others_than(self, members: Sequence[Member]) -> bool:
+        return not {share.address for share in self.shares} <= {"", *(member.address for member in members)}
+
+
+class Group:
+    """It has no members unless the volunteer has declared it."""
+
+    def __init__(self, capabilities: Capabilities) -> None:
+        self.members: tuple[Member, ...] = ()
+        self._own = Room(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
+
+    def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> Cut | None:
+        """With as many microbatches at once as keep all threads busy, or as fit. ``free_bytes``: here. ``updates``: with the optimizer.
+        ``None`` = there are no members, or the model does not fit."""
+        if not self.members:
+            return None
+        lent = (Room(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
+        rooms = [replace(self._own, memory_bytes=free_bytes), *lent]
+        need = partial(_need, network, recipe, updates)
+        # Each cut lets a microbatch wait for a moment.
+        window, most = 0, min(sum(room.threads for room in rooms) + len(self.members), recipe.microbatches)
+        while window < most:
+            middle = (window + most + 1) // 2
+            window, most = (middle, most) if cut(network, rooms, partial(need, middle)) else (window, middle - 1)
+        parts = cut(network, rooms, partial(need, window), balanced=True) if window else None
+        if parts is None:
+            return None
+        addresses = ("", *(member.address for member in self.members))
+        shares = tuple(
+            Share(address=address, vnodes=vnodes, threads=room.threads)
+            for address, vnodes, room in zip(addresses, parts, rooms, strict=True)
+            if vnodes
+        )
+        return Cut(shares=shares, window=window, own_bytes=need(window, parts[0], self._own.threads))
+
+    def advice(self) -> str:
+        """For a PNode that has no room for a model."""
+        if not self.members:
+            return "near machines can hold the model as a group (dcnr join --lead)"
+        lent = sum(member.memory_bytes for member in self.members)
+        return f"its VNodes do not fit with the {mb(lent)} of the members of this group either"
+
+
+def _need(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
+    rows, delay, chosen = recipe.rows, recipe.delay, recipe.optimizer
+    found = contributor_bytes(network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay)
+    if updates:
+        found += memory(
+            network,
+            vnodes,
+            rows=rows,
+            window=1,
+            training=True,
+            delay=delay,
+            optimizer=chosen.kind,
+            momentum=chosen.momentum,
+            weight_gradients=recipe.weight_gradients,
+            gradient_bits=recipe.gradient_bits,
+        ).total
+    return found

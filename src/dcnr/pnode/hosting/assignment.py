@@ -1,0 +1,137 @@
+"""What a ticket assigns to this PNode: a part of a session's network, and the ways to the worker and to the owner of the session.
+
+All parts of a :class:`~dcnr.pnode.hosting.host.Host` share it.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from dcnr.config import Limits
+from dcnr.flow import Asked, Flows
+from dcnr.ids import AUDIT, Incarnation, PeerId, SessionId, Sha256, VNodeId
+from dcnr.machine import Effect, Handle, TensorRef
+from dcnr.model.network import Network
+from dcnr.pnode import tasks
+from dcnr.pnode.hosting.reports import Reports
+from dcnr.pnode.jobs import Ids, Job, State
+from dcnr.protocol import messages as m
+from dcnr.session.recipe import Recipe
+from dcnr.session.rows import RowOrder
+
+Sign = Callable[[str, bytes], m.Signed]
+"""Signs a statement for a purpose with the key of this PNode."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Assignment:
+    """See the module's docstring. Effects are appended to ``out``, which the root machine empties."""
+
+    tickets: m.Tickets
+    network: Network
+    recipe: Recipe
+    me: PeerId
+    incarnation: Incarnation
+    ids: Ids
+    limits: Limits
+    out: list[Effect]
+    sign: Sign | None = None
+    """``None``: the network has no identities."""
+    numeric_class: str = ""
+    order: RowOrder | None = None
+    """All rows of the session, so that they can be read ahead."""
+    flows: Flows = field(default_factory=Flows)
+    """Stopped when the host is dropped."""
+
+    def __post_init__(self) -> None:
+        tickets = self.tickets
+        self.session, self.instance = tickets.session, tickets.instance
+        self.epoch, self.owner = tickets.epoch, tickets.owner
+        self.serving = tickets.serving
+        self.auditing = tickets.session.startswith(AUDIT)
+        """Steps of another PNode are computed again. What they sent is only hashed."""
+        self.temporary = self.serving or self.auditing
+        """It has no log, fence or snapshots, and ends when it is not used for some time."""
+        self.stored_in: SessionId = tickets.trained if self.temporary else self.session
+        """The session whose objects are read; for serving, the trained one."""
+        self.neighbours = {n.peer: n for n in tickets.neighbours}
+        self.neighbours[self.me] = m.Neighbour(peer=self.me, incarnation=self.incarnation, addresses=())
+        placement = {place.vnode: str(place.peer) for place in tickets.placement}
+        self.all_segments = self.network.segments(placement, frozenset(placement) if self.serving else None)
+        """Also those on other PNodes."""
+        self.segments = {s.index: s for s in self.all_segments if s.host == self.me}
+        self.enters = {edge: s for s in self.all_segments for edge in s.in_edges}
+        self.leaves = {edge: s for s in self.all_segments for edge in s.out_edges}
+        refs = {ref.vnode: ref for ref in tickets.states}
+        needed = [v for s in self.segments.values() for v in s.states]
+        if missing := sorted({v for v in needed if v not in refs}):
+            raise ValueError(f"the ticket has no state for {', '.join(missing)}")
+        self.states = {
+            v: State(
+                ref=refs[v],
+                updates=bool(self.network.uses(v)) and not self.serving,
+                version=tickets.base_step,
+                segments=frozenset(s.index for s in self.segments.values() if v in s.states),
+            )
+            for v in dict.fromkeys(needed)
+        }
+        self.begins_after = 0 if self.serving else tickets.base_step
+        """The step before the first. What is served begins with step 1, whatever the step of its checkpoint."""
+        self.reports = Reports(self, self.begins_after)
+        self._jobs: list[tuple[int, int, int, int, Job]] = []
+        self._job_count = 0
+
+    # --- the worker -----------------------------------------------------------------------------------------
+
+    def compute(
+        self, rank: int, step: int, microbatch: int, vnode: VNodeId, build: Callable[[], tasks.Task]
+    ) -> Asked[Any]:
+        """Let the worker run the task that ``build`` makes just before it starts. The answer is its result. There is none if the task
+        fails: the owner decides what follows."""
+
+        def queue(done: Callable[[Any], None]) -> None:
+            self._job_count += 1
+            job = Job(step=step, microbatch=microbatch, vnode=vnode, rank=rank, build=build, done=done)
+            heapq.heappush(self._jobs, (rank, step, microbatch, self._job_count, job))
+
+        return Asked(queue)
+
+    def next_job(self) -> Job | None:
+        """The most urgent job, taken off the queue."""
+        return heapq.heappop(self._jobs)[4] if self._jobs else None
+
+    def has_job(self) -> bool:
+        return bool(self._jobs)
+
+    def handles(self, vnodes: Iterable[VNodeId]) -> tasks.States:
+        """The states of these VNodes, as far as they are loaded."""
+        return tuple((v, handle) for v in vnodes if (handle := self.states[v].handle) is not None)
+
+    def expected(self, edge: int, digest: Sha256 | None = None) -> TensorRef:
+        """A tensor on an edge, as another PNode sends or keeps it."""
+        ends = self.network.definition.edges[edge]
+        spec = self.network.vnodes[ends.source].outputs[ends.source_slot]
+        return TensorRef(handle=Handle(0), shape=(self.tickets.rows, *spec.shape), dtype=spec.dtype, digest=digest)
+
+    # --- the owner ------------------------------------------------------------------------------------------
+
+    def report(self, step: int, message: m.Message, *, waits: bool = False) -> None:
+        """See :meth:`Reports.send`."""
+        self.reports.send(step, message, waits=waits)
+
+    def fail(self, vnode: VNodeId, step: int, microbatch: int, cause: str, reason: str) -> None:
+        self.report(
+            step,
+            m.TaskFailed(
+                session=self.session,
+                instance=self.instance,
+                vnode=vnode,
+                step=step,
+                microbatch=microbatch,
+                cause=cause,
+                reason=reason,
+            ),
+        )

@@ -1,0 +1,125 @@
+"""Loads the states of one host: from an object of the store or of another PNode, or initial ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from dcnr.ids import VNodeId
+from dcnr.machine import Download, Effect, Handle, Release
+from dcnr.pnode import tasks
+from dcnr.pnode.audit.receipts import Receipts
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.jobs import CONTROL
+from dcnr.protocol import messages as m
+
+
+class Loading:
+    """See the module's docstring. ``loaded`` is called with each VNode whose state is here."""
+
+    def __init__(self, host: Assignment, receipts: Receipts, loaded: Callable[[VNodeId], None]) -> None:
+        self._host = host
+        self._receipts = receipts
+        self._loaded = loaded
+        self._begun = False
+        self._downloads: dict[int, VNodeId] = {}
+        self._unread: set[VNodeId] = set()
+        self._sources: dict[VNodeId, Handle] = {}
+        self._local = 0
+        """Number of states that were read from this machine's disk."""
+
+    def begin(self) -> None:
+        """Load everything, once."""
+        if self._begun:
+            return
+        self._begun = True
+        for vnode, state in self._host.states.items():
+            if state.ref.sha256:
+                self._download(vnode)
+            else:
+                self._host.flows.start(self._create(vnode, None))
+
+    def _download(self, vnode: VNodeId) -> None:
+        host, ref = self._host, self._host.states[vnode].ref
+        download = host.ids.next()
+        self._downloads[download] = vnode
+        effect = Download(
+            id=download,
+            peer=ref.holder[0].peer if ref.holder else host.owner,
+            session=host.stored_in,
+            sha256=ref.sha256,
+            size_bytes=ref.size_bytes,
+            token=ref.token,
+            address=",".join(ref.holder[0].addresses) if ref.holder else "",
+        )
+        host.out.append(self._getting(effect))
+
+    def _getting(self, download: Download) -> Effect:
+        return download
+
+    def owns(self, id: int) -> bool:
+        return id in self._downloads
+
+    def downloaded(self, id: int, handle: Handle, local: bool) -> None:
+        vnode = self._downloads.pop(id)
+        self._local += local
+        self._sources[vnode] = handle
+        self._host.flows.start(self._create(vnode, handle))
+
+    def transfer_failed(self, id: int, reason: str) -> None:
+        """Read the state from the next PNode that keeps it, or report the failure."""
+        vnode = self._downloads.pop(id)
+        state = self._host.states[vnode]
+        if len(state.ref.holder) > 1:
+            state.ref = replace(state.ref, holder=state.ref.holder[1:])
+            self._download(vnode)
+        else:
+            self._unread.add(vnode)
+            self._host.fail(vnode, self._host.begins_after, 0, "state", reason)
+
+    def adopted(self, token: str) -> None:
+        """The owner has changed: read with its token what is not here yet."""
+        for state in self._host.states.values():
+            if not state.ref.holder:
+                state.ref = replace(state.ref, token=token)
+        missing = {*self._downloads.values(), *self._unread}
+        self._downloads, self._unread = {}, set()
+        for vnode in sorted(missing):
+            self._download(vnode)
+
+    async def _create(self, vnode: VNodeId, source: Handle | None) -> None:
+        host, state = self._host, self._host.states[vnode]
+        base_step, constant = host.tickets.base_step, not host.network.uses(vnode)
+        result: tasks.Loaded = await host.compute(
+            CONTROL,
+            base_step,
+            0,
+            vnode,
+            lambda: tasks.Load(
+                network=host.network,
+                recipe=host.recipe,
+                vnode=vnode,
+                source=source,
+                training=not host.serving,
+                # A state that is never updated may be that of another session, whatever the step.
+                begin=source is not None and (base_step == 0 or constant),
+                hashes=constant and self._receipts.wanted,
+            ),
+        )
+        if source is not None:
+            host.out.append(Release(handles=(self._sources.pop(vnode),)))
+        state.handle = result.state
+        if result.sha256:
+            self._receipts.loaded(vnode, result.sha256)
+        if all(s.handle is not None for s in host.states.values()):
+            host.report(
+                host.begins_after,
+                m.Loaded(session=host.session, instance=host.instance, vnodes=tuple(host.states), local=self._local),
+            )
+        self._loaded(vnode)
+
+    def clear(self) -> list[Handle]:
+        """Forget what is being loaded. The caller releases the handles."""
+        handles = list(self._sources.values())
+        self._sources = {}
+        return handles

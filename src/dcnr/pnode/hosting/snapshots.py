@@ -1,0 +1,373 @@
+"""The snapshots of one host: copies states after an update, writes them to the home, uploads and reports them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, replace
+from math import inf
+
+from dcnr.flow import Asked
+from dcnr.ids import Sha256, VNodeId
+from dcnr.machine import Discard, Keep, Send, StopUpload, Upload
+from dcnr.pnode import tasks
+from dcnr.pnode.audit.receipts import Receipts
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.jobs import CONTROL
+from dcnr.protocol import messages as m
+from dcnr.session.tokens import EXPIRED
+
+
+@dataclass(slots=True, kw_only=True)
+class _Plan:
+    step: int
+    token: str
+    waiting: set[VNodeId]
+    guard: m.Neighbour | None
+    """The PNode that also keeps the snapshot; ``None`` = it is uploaded to the store."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Object:
+    """A snapshot that is being uploaded."""
+
+    vnode: VNodeId
+    step: int
+    sha256: Sha256
+    size_bytes: int
+    token: str = ""
+
+
+class Snapshots:
+    """See the module's docstring. At most one for the store and one for another PNode is planned.
+
+    States are copied a few at a time (``Limits.copies_bytes``), the next ones when those have been written. If an update would
+    change a state that is not copied yet, it is copied first. A copy takes memory only if its state changes before it is written.
+    There is at most one copy of the states: while that of an older step is being written, the next copy waits, and with it the
+    update.
+    """
+
+    def __init__(self, host: Assignment, receipts: Receipts) -> None:
+        base_step = host.tickets.base_step
+        self.stored: dict[int, dict[VNodeId, m.Stored]] = {}
+        """Messages by step that are repeated until they are answered."""
+        self._host = host
+        self._receipts = receipts
+        self._plans: dict[int, _Plan] = {}
+        self._copying: dict[int, int] = {}
+        """VNodes, by step, whose copy is being made or written."""
+        self._deferred: dict[int, list[VNodeId]] = {}
+        """Copies that wait until those before them are written."""
+        self._keeps: dict[int, tuple[VNodeId, int]] = {}
+        self._uploads: dict[int, _Object] = {}
+        self._waiting_updates: list[Callable[[None], None]] = []
+        self._kept = {base_step: {ref.sha256 for ref in host.tickets.states if ref.sha256}}
+        """By step. The objects from which the states here were loaded are kept until a newer state is complete."""
+        self._committed = base_step
+        self._marked = base_step
+        self._settled: float = base_step if receipts.wanted else inf
+        """States since this step are kept, because auditors may begin with them."""
+        self._unsent: list[_Object] = []
+        """They wait for their turn or, after a change of the owner, until the new one requests the step."""
+
+    def inherit(self, before: Snapshots) -> None:
+        """Objects of the base from an earlier placement here, which other hosts may still read. They are kept as long as the
+        base."""
+        self._kept[self._committed] |= before._kept.get(self._committed, set())
+        for step, states in before._kept.items():
+            if before._settled <= step < self._committed:
+                self._kept[step] = set(states)
+                self._settled = min(self._settled, step)
+
+    # --- commands -------------------------------------------------------------------------------------------
+
+    def plan(self, message: m.SnapshotAt, *, base: bool = False) -> str:
+        """Plan a snapshot after a step that is not yet open. Returns the reason of a refusal, or ''. ``base``: it may also be the step
+        from which the host starts, if nothing has been loaded yet."""
+        states, step = self._host.states, message.step
+        guard = message.guard[0] if message.guard else None
+        known = self._plans.get(step)
+        if known is not None:
+            if known.guard is None and guard is None:  # The token is renewed, or is that of a new owner.
+                known.token = message.token
+                self._upload_next()
+            return ""
+        if step in self.stored:
+            return ""
+        if guard is not None and not guard.addresses:
+            return f"PNode {guard.peer} has no address"
+        first = step + 1 if base else step
+        late = [v for v, s in states.items() if s.updates and s.version >= first]
+        if late and step < self._host.recipe.steps:
+            return f"VNode {late[0]} is already at version {states[late[0]].version}"
+        for other in self._plans.values():
+            if (other.guard is None) == (guard is None):
+                return f"the snapshot of step {other.step} is not stored yet"
+        # States that never change are in the store or follow from the seed, so another PNode need not keep them.
+        waiting = {v for v, s in states.items() if guard is None or s.updates}
+        if not waiting:
+            return ""
+        self._plans[step] = _Plan(step=step, token=message.token, waiting=waiting, guard=guard)
+        for vnode, state in states.items():
+            if not state.updates:
+                self.loaded(vnode)
+        if late:
+            # The last state does not change any more, so it can be requested again after a failure.
+            self._copy(step, late)
+        return ""
+
+    def committed(self, step: int) -> None:
+        """The snapshot of the step has been committed."""
+        for old in [s for s in self._plans if s <= step]:
+            self._forget(old)
+        self.stored = {s: v for s, v in self.stored.items() if s > step}
+        self._committed = max(self._committed, step)
+        self._discard()
+
+    def marked(self, step: int) -> None:
+        """The mark of the step is complete."""
+        self._forget(step)
+        self.stored.pop(step, None)
+        self._marked = max(self._marked, step)
+        self._discard()
+
+    def settled(self, step: int) -> None:
+        """The owner knows whether the steps up to this one will be audited, and has ended those audits."""
+        self._settled = max(self._settled, step)
+        self._discard()
+
+    def _discard(self) -> None:
+        """Delete unused snapshots. Keep the newest commit or base, the newest complete mark, everything in progress, and what auditors
+        may need."""
+        newest = min(max(self._committed, self._marked), self._settled)
+        before = self.objects()
+        self._kept = {
+            s: shas
+            for s, shas in self._kept.items()
+            if s >= newest or s == self._committed or s in self._plans or s in self.stored
+        }
+        self._delete_since(before)
+
+    def objects(self) -> set[Sha256]:
+        """Those that are kept."""
+        return {sha for shas in self._kept.values() for sha in shas}
+
+    def _delete_since(self, before: Collection[Sha256]) -> None:
+        """Delete what is not kept any more. ``before``: what was kept."""
+        # An object that is being written has no name yet and could be deleted: leave this to the next call.
+        if not self._keeps:
+            self._host.out.append(Discard(session=self._host.session, keep=tuple(sorted(self.objects()))))
+
+    def abandoned(self, step: int) -> None:
+        self._forget(step)
+        self.stored.pop(step, None)
+        self._kept.pop(step, None)
+        self._discard()  # It is not needed any more, and the disk may be full.
+
+    def _forget(self, step: int) -> None:
+        """Cancel a planned snapshot and its uploads, and let updates continue that waited for it."""
+        self._plans.pop(step, None)
+        self._host.out.extend(StopUpload(id=id) for id, found in self._uploads.items() if found.step == step)
+        self._unsent = [found for found in self._unsent if found.step != step]
+        self._deferred.pop(step, None)
+        self._continue_updates()
+
+    def adopted(self) -> None:
+        """The owner has changed: uploads wait for a token of the new one. Snapshots for other PNodes are dropped, because the
+        new owner does not know them."""
+        for plan in list(self._plans.values()):
+            if plan.guard is not None:
+                self.abandoned(plan.step)
+            else:
+                plan.token = ""
+                self._unsent += [found for found in self._uploads.values() if found.step == plan.step]
+        self._uploads = {}
+
+    def newest_step(self) -> int:
+        """The step of a planned or stored snapshot without an answer; 0 = there is none."""
+        return max((0, *self.stored, *self._plans))
+
+    def repeat_stored(self) -> None:
+        for step in sorted(self.stored):
+            for message in self.stored[step].values():
+                self._host.out.append(Send(peer=self._host.owner, message=message))
+
+    # --- changes of states ----------------------------------------------------------------------------------
+
+    def loaded(self, vnode: VNodeId) -> None:
+        """Copy a state as soon as it has been loaded, if it never changes, or if it is that of the planned step already."""
+        state = self._host.states[vnode]
+        if not state.here:
+            return
+        for plan in list(self._plans.values()):
+            if vnode in plan.waiting and (not state.updates or state.version == plan.step):
+                self._copy(plan.step, [vnode])
+
+    def updated(self, step: int, vnodes: list[VNodeId]) -> None:
+        """Called when ``vnodes`` have reached version ``step`` with finite weights."""
+        if vnodes and step in self._plans:
+            self._copy(step, vnodes)
+
+    async def wait_for_copies(self, vnodes: Collection[VNodeId]) -> None:
+        """Let an update wait until it may change these states."""
+        while self.hold_back(vnodes):
+            await Asked(self._waiting_updates.append)
+
+    def _continue_updates(self) -> None:
+        waiting, self._waiting_updates = self._waiting_updates, []
+        for go_on in waiting:
+            go_on(None)
+
+    def hold_back(self, vnodes: Iterable[VNodeId]) -> bool:
+        """Whether an update must wait, because the copy of a state waits for that of an older step.
+
+        A copy that waits for others of its own step is queued at once. The worker makes it before the update, which belongs
+        to a later step.
+        """
+        changing = set(vnodes)
+        for step, waiting in list(self._deferred.items()):
+            now = [v for v in waiting if v in changing]
+            if now and any(s != step for s in self._copying):
+                return True
+            if now:
+                self._defer(step, [v for v in waiting if v not in changing])
+                self._host.flows.start(self._copy_now(step, now))
+        return False
+
+    def _copy(self, step: int, vnodes: list[VNodeId]) -> None:
+        """Copy some of the states now, the rest when those have been written."""
+        self._plans[step].waiting.difference_update(vnodes)
+        now, size = 0, 0
+        if not self._copying:
+            for vnode in vnodes:
+                size += self._host.network.vnodes[vnode].parameter_bytes
+                if now and size > self._host.limits.copies_bytes:
+                    break
+                now += 1
+            self._host.flows.start(self._copy_now(step, vnodes[:now]))
+        self._defer(step, [*self._deferred.get(step, ()), *vnodes[now:]])
+
+    def _defer(self, step: int, vnodes: list[VNodeId]) -> None:
+        """These copies of a step wait, and no others."""
+        if vnodes:
+            self._deferred[step] = vnodes
+        else:
+            self._deferred.pop(step, None)
+
+    async def _copy_now(self, step: int, vnodes: list[VNodeId]) -> None:
+        self._copying[step] = self._copying.get(step, 0) + len(vnodes)
+        await self._write(step, vnodes)
+
+    async def _write(self, step: int, vnodes: list[VNodeId]) -> None:
+        host = self._host
+        result: tasks.SnapshotDone = await host.compute(
+            CONTROL, step, host.recipe.microbatches + 1, vnodes[0], lambda: tasks.Snapshot(states=host.handles(vnodes))
+        )
+        for vnode, copy in result.copies:
+            keep = host.ids.next()
+            self._keeps[keep] = (vnode, step)
+            host.out.append(Keep(id=keep, session=host.session, handle=copy))
+
+    def _written(self, step: int) -> None:
+        """Called when a copy has been released."""
+        self._copying[step] -= 1
+        if self._copying[step] == 0:
+            del self._copying[step]
+        if self._deferred and not self._copying:
+            deferred, self._deferred = self._deferred, {}
+            for waiting, vnodes in deferred.items():
+                self._copy(waiting, vnodes)
+            self._continue_updates()
+
+    # --- transfers ------------------------------------------------------------------------------------------
+
+    def owns(self, id: int) -> bool:
+        return id in self._keeps or id in self._uploads
+
+    def kept(self, id: int, sha256: Sha256, size_bytes: int) -> None:
+        self._in_home(*self._keeps.pop(id), sha256, size_bytes)
+
+    def _in_home(self, vnode: VNodeId, step: int, sha256: Sha256, size_bytes: int) -> None:
+        """The copy of a state is written."""
+        self._kept.setdefault(step, set()).add(sha256)
+        self._written(step)
+        if step not in self._plans:
+            return
+        self._unsent.append(_Object(vnode=vnode, step=step, sha256=sha256, size_bytes=size_bytes))
+        self._upload_next()
+
+    def _uploads_most(self) -> float:
+        """Of one snapshot at a time. A store that does not answer must not hold up that for another PNode."""
+        return inf
+
+    def _upload_next(self) -> None:
+        for found in list(self._unsent):
+            running = sum(each.step == found.step for each in self._uploads.values())
+            if (plan := self._plans.get(found.step)) and plan.token and running < self._uploads_most():
+                self._unsent.remove(found)
+                self._upload(found, plan)
+
+    def _upload(self, found: _Object, plan: _Plan) -> None:
+        host = self._host
+        upload = host.ids.next()
+        self._uploads[upload] = replace(found, token=plan.token)
+        host.out.append(
+            Upload(
+                id=upload,
+                peer=host.owner if plan.guard is None else plan.guard.peer,
+                session=host.session,
+                sha256=found.sha256,
+                size_bytes=found.size_bytes,
+                token=plan.token,
+                address="" if plan.guard is None else ",".join(plan.guard.addresses),
+            )
+        )
+
+    def uploaded(self, id: int) -> None:
+        host, found = self._host, self._uploads.pop(id)
+        self._upload_next()
+        if found.step not in self._plans:
+            return
+        message = m.Stored(
+            session=host.session,
+            instance=host.instance,
+            step=found.step,
+            vnode=found.vnode,
+            sha256=found.sha256,
+            size_bytes=found.size_bytes,
+            statement=self._receipts.stored(found.step, found.vnode, found.sha256),
+        )
+        stored = self.stored.setdefault(found.step, {})
+        stored[found.vnode] = message
+        if host.auditing:  # An auditor that reports nothing for long is replaced.
+            host.out.append(Send(peer=host.owner, message=message))
+        elif not self._is_storing(found.step):  # The owner needs all of them, and sent together they cost it less.
+            host.out.extend(Send(peer=host.owner, message=each) for each in stored.values())
+
+    def _is_storing(self, step: int) -> bool:
+        """Whether more states of this step are to be stored."""
+        ahead = bool(self._plans[step].waiting) or step in self._deferred or step in self._copying
+        return ahead or any(found.step == step for found in (*self._uploads.values(), *self._unsent))
+
+    def transfer_failed(self, id: int, reason: str) -> None:
+        host = self._host
+        written = id in self._keeps
+        if written:
+            vnode, step = self._keeps.pop(id)
+        else:
+            found = self._uploads.pop(id)
+            vnode, step = found.vnode, found.step
+            if EXPIRED in reason and (plan := self._plans.get(step)) is not None and plan.token != found.token:
+                self._upload(found, plan)
+                return
+        planned = step in self._plans
+        if planned:
+            self._forget(step)
+        if written:
+            self._written(step)
+        self._upload_next()
+        if not planned:
+            return
+        self.stored.pop(step, None)  # An incomplete snapshot is useless.
+        host.report(
+            step, m.SnapshotFailed(session=host.session, instance=host.instance, step=step, reason=f"{vnode}: {reason}")
+        )

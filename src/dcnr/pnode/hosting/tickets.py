@@ -1,0 +1,437 @@
+"""What this PNode hosts: accepts and refuses tickets, new owners and withdrawals, and gives up hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from dcnr.config import Limits
+from dcnr.errors import DCNRError, ProtocolError, Refused
+from dcnr.flow import Asked, Flows
+from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId
+from dcnr.machine import HUNG, Admit, Discard, Effect, Emit, Instant, Send, Settle
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.model.memory import contributor_bytes, mb, memory
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING
+from dcnr.pnode.authority import Authority
+from dcnr.pnode.data_parallel.sessions import Contributors
+from dcnr.pnode.data_parallel.tasks import MEMBER_LOST, shared
+from dcnr.pnode.data_parallel.worker_process import Process, Processes
+from dcnr.pnode.fence import Fence
+from dcnr.pnode.hosting.assignment import Sign
+from dcnr.pnode.hosting.host import Host
+from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.jobs import Ids
+from dcnr.pnode.links import Links
+from dcnr.pnode.worker import Worker
+from dcnr.protocol import messages as m
+from dcnr.session.columns import Pairs
+from dcnr.session.log import Entry, Kind
+from dcnr.session.record import Record
+
+
+class Hosts(dict[SessionId, Host]):
+    """The host of each session. Effects are appended to ``out``."""
+
+    def __init__(
+        self,
+        *,
+        peer: PeerId,
+        incarnation: Incarnation,
+        capabilities: m.Capabilities,
+        limits: Limits,
+        out: list[Effect],
+        ids: Ids,
+        sign: Sign | None,
+        worker: Worker,
+        links: Links,
+        fence: Fence,
+        authority: Authority,
+        flows: Flows,
+        processes: Processes,
+    ) -> None:
+        """``flows``: of the PNode, which lists those of its hosts."""
+        super().__init__()
+        self._processes = processes
+        self._flows = flows
+        self.now = Instant(0.0)
+        self.retired: list[Host] = []
+        """Dropped ones whose tasks have not returned."""
+        self.expiry: dict[SessionId, Instant] = {}
+        """When an unused temporary host is dropped, or what is kept for auditors of a session that has left."""
+        self._peer = peer
+        self._incarnation = incarnation
+        self._capabilities = capabilities
+        self._limits = limits
+        self._out = out
+        self._ids = ids
+        self._sign = sign
+        self._worker = worker
+        self._links = links
+        self._fence = fence
+        self._authority = authority
+        self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
+        self._guarded: dict[SessionId, Epoch] = {}
+        """Sessions of which this PNode keeps states for others, and the owner that requested it."""
+        self._former: dict[SessionId, Snapshots] = {}
+        """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
+        self.serving_bytes = 0
+        """Memory of models for which this PNode answers questions."""
+        self.contributors: Contributors | None = None
+
+    def commanded(self, peer: PeerId, session: SessionId, epoch: Epoch, instance: int | None = None) -> Host | None:
+        """The accepted host that a command is for. Answers a command of an older epoch with ``StaleEpoch``."""
+        if self._fence.refuses(peer, session, epoch):
+            return None
+        host = self.get(session)
+        if host is None or not host.accepted or host.epoch != epoch:
+            return None
+        return host if instance is None or host.instance == instance else None
+
+    def skip(self, gap_s: float) -> None:
+        """This process was paused, so that time does not count."""
+        self.expiry = {session: Instant(at + gap_s) for session, at in self.expiry.items()}
+
+    def free_bytes(self) -> int:
+        hosted = sum(host.reserved_bytes for host in (*self.values(), *self.retired))
+        contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
+        return self._capabilities.memory_bytes - self.serving_bytes - contributing - hosted
+
+    # --- the process of a session that others contribute to --------------------------------------------------
+
+    def process_changed(self, process: Process) -> None:
+        """The host has changed it itself."""
+
+    def process_lost(self, process: Process, reason: str) -> None:
+        host = self.get(process.session)
+        if host is not None and not host.dropped and host.updating is not None and host.updating.has(process):
+            cause = "member" if reason.startswith(MEMBER_LOST) else "hang" if reason.startswith(HUNG) else "compute"
+            host.fail(next(iter(host.states)), process.step + 1, 0, cause, reason or "its process has ended")
+
+    # --- tickets --------------------------------------------------------------------------------------------
+
+    async def take(self, peer: PeerId, tickets: m.Tickets) -> None:
+        """Host what a ticket says when the fence is written and the predecessor's task has returned, or refuse it with a reason."""
+        if self._fence.refuses(peer, tickets.session, tickets.epoch):
+            return
+        old = self.get(tickets.session)
+        if old is not None:
+            if old.instance == tickets.instance and old.epoch == tickets.epoch:
+                if old.accepted:
+                    self._answer(peer, tickets)
+                return
+            if old.instance > tickets.instance:
+                self._answer(peer, tickets, f"instance {old.instance} is current here")
+                return
+            self.drop(old)
+        try:
+            host = self._build(tickets)
+        except (DCNRError, ValueError, KeyError, TypeError) as error:
+            # The ticket is invalid: answer with the reason and continue.
+            self._answer(peer, tickets, f"the ticket cannot be used: {error}")
+            return
+        if old is not None:
+            host.inherit(old)
+        elif tickets.session in self._former:
+            host.snapshots.inherit(self._former[tickets.session])
+        self._share(host)
+        if missing := self._make_room(host):
+            free = host.reserved_bytes - missing
+            self._answer(peer, tickets, f"needs {mb(host.reserved_bytes)}, {mb(free)} are free", missing)
+            return
+        self[tickets.session] = host
+        self.expiry.pop(tickets.session, None)
+        self._former.pop(tickets.session, None)
+        for neighbour in tickets.neighbours:
+            if neighbour.peer != self._peer:
+                self._links.know(neighbour)
+        if host.temporary:
+            self.used(host)
+            self._accept(host)
+            return
+        reason = await self._raise_fence(tickets.session, tickets.epoch, tickets.owner, tickets.instance)
+        if host.dropped:
+            return
+        if reason is None:
+            host.fence_written = True
+            self._accept_ready()
+        else:
+            self.drop(host)
+            self._out.append(Emit(kind="fence_not_written", data={"session": tickets.session, "reason": reason}))
+            self._answer(peer, tickets, f"its home folder cannot be written: {reason}")
+
+    def _raise_fence(self, session: SessionId, epoch: Epoch, owner: PeerId, instance: int) -> Asked[str | None]:
+        return self._fence.raise_to(session, epoch, owner, instance, self._authority.key(session))
+
+    def _build(self, tickets: m.Tickets) -> Host:
+        for name in (tickets.session, tickets.trained or tickets.session):
+            if not _is_name(name):
+                raise ValueError(f"{name!r} is not a valid session id")
+        for state in tickets.states:
+            if not all(holder.addresses for holder in state.holder):
+                raise ValueError(f"the PNode that keeps the state of {state.vnode} has no address")
+            if state.sha256 and (len(state.sha256) != 64 or set(state.sha256) - set("0123456789abcdef")):
+                raise ValueError(f"{state.sha256!r} is not a sha256")
+        record = Record.from_bytes(tickets.record)
+        if reason := self._authority.forbids(tickets.network, record.dataset):
+            raise Refused(reason)
+        other = self._processes.current
+        if tickets.contributed and other is not None and other.updates and other.session != tickets.session:
+            raise Refused(f"this machine updates the model of session {other.session[:12]} already")
+        network = self._network(tickets, record)
+        host = Host(
+            tickets=tickets,
+            network=network,
+            recipe=record.recipe,
+            me=self._peer,
+            incarnation=self._incarnation,
+            ids=self._ids,
+            limits=self._limits,
+            out=self._out,
+            sign=self._sign,
+            numeric_class=self._capabilities.numeric_class,
+            order=None if tickets.serving else record.order,
+            flows=Flows(beside=self._flows),
+            processes=self._processes,
+        )
+        host.reserved_bytes = memory(
+            network,
+            [place.vnode for place in tickets.placement if place.peer == self._peer],
+            rows=tickets.rows,
+            window=tickets.window,
+            training=not tickets.serving,
+            delay=record.recipe.delay,
+            optimizer=record.recipe.optimizer.kind,
+            momentum=record.recipe.optimizer.momentum,
+            weight_gradients=record.recipe.weight_gradients,
+            gradient_bits=record.recipe.gradient_bits,
+        ).total
+        if tickets.contributed:
+            # It also computes microbatches, because there may be nobody else.
+            host.reserved_bytes += contributor_bytes(network, rows=tickets.rows, threads=1, delay=record.recipe.delay)
+        return host
+
+    def _network(self, tickets: m.Tickets, record: Record) -> Network:
+        """The analysed network of a ticket. Those that are hosted are kept."""
+        # Outputs exist in the network for serving; without outputs, losses are computed as in training.
+        outputs = tickets.serving and tickets.results
+        rewrites = tuple(name for name in record.rewrites if name in SERVING or not outputs)
+        form = tickets.network, rewrites, record.recipe.columns
+        if (known := self._networks.get(form)) is not None:
+            return known
+        written = analyse(from_canonical_json(tickets.definition))
+        if written.id != tickets.network:
+            raise ValueError("the definition does not match the model's id")
+        network = record.computed(written, rewrites)
+        self._networks = {n: v for n, v in self._networks.items() if any(h.network is v for h in self.values())}
+        self._networks[form] = network
+        return network
+
+    def _share(self, host: Host) -> None:
+        """Let the members of this PNode's group hold parts of a model that it is to update, if it fits so."""
+        if host.updating is None:
+            return
+        # All this is freed for it.
+        spare = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
+        spare += 0 if self.contributors is None else self.contributors.reserved_bytes()
+        found = self._processes.group.cut(host.network, host.recipe, self.free_bytes() + spare, updates=True)
+        if found is not None:
+            host.updating.cut, host.reserved_bytes = found, found.own_bytes
+
+    def _make_room(self, host: Host) -> int:
+        """Give up audits and contributions if necessary. Returns the number of missing bytes, not positive if there is room."""
+        # It is accepted only when its predecessors have released their memory.
+        before = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
+        missing = host.reserved_bytes - self.free_bytes() - before
+        for audit in [h for h in self.values() if h.auditing and not host.auditing]:
+            if missing > 0:
+                missing -= audit.reserved_bytes
+                self.drop(audit)
+        if missing > 0 and self.contributors is not None:
+            missing -= self.contributors.make_room()
+        return max(missing, 0)
+
+    def _accept_ready(self) -> None:
+        """Accept hosts whose fence is written and whose predecessors' tasks have ended."""
+        busy = {h.session for h in self.retired}
+        for host in self.values():
+            if not host.accepted and host.fence_written and host.session not in busy:
+                self._accept(host)
+
+    def _accept(self, host: Host) -> None:
+        host.begin()
+        self._answer(host.owner, host.tickets)
+
+    def _answer(self, peer: PeerId, tickets: m.Tickets, reason: str = "", missing: int = 0) -> None:
+        answer = m.TicketAnswer(
+            session=tickets.session,
+            epoch=tickets.epoch,
+            instance=tickets.instance,
+            accepted=not reason,
+            reason=reason,
+            missing_bytes=missing,
+        )
+        self._out.append(Send(peer=peer, message=answer))
+
+    # --- a new owner ----------------------------------------------------------------------------------------
+
+    async def adopt(self, peer: PeerId, message: m.Adopt) -> None:
+        """Accept a new owner. From here on only its commands count."""
+        session, epoch = message.session, message.epoch
+        if self._fence.refuses(peer, session, epoch):
+            return
+        if reason := _no_acquire(message):
+            self._out.append(Emit(kind="unexpected_message", data={"peer": peer, "message": "Adopt", "reason": reason}))
+            return
+        host, fence = self.get(session), self._fence.get(session)
+        if host is None or not host.accepted or host.epoch != epoch:
+            instance = fence.instance if fence else 0
+            failed = await self._raise_fence(session, epoch, message.owner, instance) is not None
+            if failed or self._fence.is_stale(session, epoch):
+                return  # The question will be repeated, or a newer owner asks.
+            host = self.get(session)
+        if host is not None and not host.accepted and host.epoch == epoch:
+            return  # The owner has sent its own tickets meanwhile.
+        if host is not None and not host.accepted:
+            self.drop(host)  # No owner knows of this host yet: the new one sends its own tickets.
+            host = None
+        if host is None:
+            self._out.append(Send(peer=peer, message=m.Adopted(session=session, epoch=epoch, instance=Instance(0))))
+        else:
+            host.adopt(epoch, message.owner, message.token, batched=message.batched)
+            if host.updating is not None:
+                host.updating.admit(message.shelf_token)
+
+    def void(self, orchestrators: Collection[str]) -> None:
+        """The community has no other orchestrators than these. What a removed one has fenced is free again."""
+        for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
+            self._guarded.pop(session, None)
+            if (host := self.get(session)) is not None:
+                self.drop(host)
+
+    # --- the end of a host ----------------------------------------------------------------------------------
+
+    async def withdraw(self, peer: PeerId, message: m.Withdraw) -> None:
+        session, epoch = message.session, message.epoch
+        if self._fence.refuses(peer, session, epoch):
+            return
+        host, fence = self.get(session), self._fence.get(session)
+        if host is not None and host.instance < message.before:
+            self.drop(host)
+        if message.forget_snapshots and fence is not None and session not in self:
+            # The session has ended: delete its snapshots, also those of an earlier host.
+            self._out += [Discard(session=session, keep=()), Settle(session=session)]
+        if message.forget_snapshots and _is_name(session):
+            self._guarded.pop(session, None)
+            self._out += [
+                Admit(session=session, token=""),
+                Discard(session=session, keep=(), guarded=True),
+                Discard(session=shared(session), keep=()),
+                Discard(session=shared(session), keep=(), guarded=True),
+            ]
+        instance = fence.instance if fence is not None and epoch > fence.epoch else None
+        if instance is not None and await self._raise_fence(session, epoch, peer, instance) is not None:
+            return  # The question will be repeated.
+        self._out.append(Send(peer=peer, message=m.Withdrawn(session=session, epoch=epoch, before=message.before)))
+
+    def newest(self, session: SessionId) -> int:
+        """The index of the newest entry of a session's log that this PNode has heard of."""
+        fence = self._fence.get(session)
+        return max(self._guarded.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
+
+    def purge(self, session: SessionId) -> None:
+        """Delete all files of a session that is not hosted here, and accept no more of them. Its fence stays."""
+        self._guarded.pop(session, None)
+        self._out += [
+            Admit(session=session, token=""),
+            Discard(session=session, keep=()),
+            Discard(session=session, keep=(), guarded=True),
+            Settle(session=session),
+        ]
+
+    def end_if_replaced(self, ticket: m.Contribute) -> None:
+        """An updater may have been replaced while it was away. Then it is asked to contribute like any other PNode."""
+        host = self.get(ticket.session)
+        if host is None or host.updating is None or host.epoch > ticket.epoch or host.instance > ticket.instance:
+            return
+        if not ticket.updates:
+            self.drop(host)
+
+    def used(self, host: Host) -> None:
+        """Drop unused serving instances and audits. An instance between two others only receives frames, so frames count as use."""
+        if host.temporary:
+            self.expiry[host.session] = Instant(self.now + host.tickets.time_to_live_s)
+
+    def expire(self) -> None:
+        """Drop what was not used for too long."""
+        for session in [session for session, at in self.expiry.items() if at <= self.now]:
+            del self.expiry[session]
+            if session in self:
+                self.drop(self[session])
+            else:
+                self._former.pop(session, None)
+                self._out.append(Settle(session=session))
+
+    def drop(self, host: Host) -> None:
+        host.retire()
+        del self[host.session]
+        self.expiry.pop(host.session, None)
+        if host.receipts.wanted and not host.temporary:  # Its last steps may still be audited.
+            self.expiry[host.session] = Instant(self.now + self._limits.retained_s)
+            self._former[host.session] = host.snapshots
+        self.retired.append(host)
+        host.exhibits.end()
+        if host.tickets.compared:
+            self._out.append(Settle(session=host.session))
+        self.release_retired()
+
+    def release_retired(self) -> None:
+        """Release what dropped hosts hold, as soon as they have no running task."""
+        busy = self._worker.busy()
+        done = [host for host in self.retired if host not in busy]
+        self.retired = [host for host in self.retired if host in busy]
+        for host in done:
+            host.release()
+        if done:
+            self._accept_ready()
+
+    # --- states of other PNodes -----------------------------------------------------------------------------
+
+    def guard(self, peer: PeerId, message: m.Guard) -> None:
+        """Keep states of other PNodes for the current owner of the session; ignore an older one."""
+        session, epoch = message.session, message.epoch
+        if (
+            peer not in self._links.orchestrators()
+            or not _is_name(session)
+            or self._fence.refuses(peer, session, epoch)
+        ):
+            return
+        if epoch >= self._guarded.get(session, epoch):
+            self._guarded[session] = epoch
+            self._out.append(Admit(session=session, token=message.token))
+
+    def marked(self, peer: PeerId, message: m.Marked) -> None:
+        """A mark is complete: keep only its states, for others and of the own host."""
+        session, epoch = message.session, message.epoch
+        if peer not in self._links.orchestrators() or self._fence.refuses(peer, session, epoch):
+            return
+        if self._guarded.get(session) == epoch:
+            self._out.append(Discard(session=session, keep=message.keep, guarded=True))
+        if (host := self.commanded(peer, session, epoch)) is not None:
+            host.obey(peer, message)
+
+
+def _is_name(session: SessionId) -> bool:
+    """Whether a session id is safe as the name of a folder."""
+    return bool(session) and all(c.isascii() and (c.isalnum() or c in "-_") for c in session)
+
+
+def _no_acquire(message: m.Adopt) -> str:
+    """Why an ``Adopt`` is refused, or ''. Its sender must have written the ``Acquire`` of its epoch."""
+    try:
+        entry = Entry.from_bytes(message.acquire)
+    except ProtocolError as error:
+        return str(error)
+    right = entry.kind is Kind.ACQUIRE and int(entry.index) == int(message.epoch) and entry.author.peer == message.owner
+    return "" if right else f"entry {entry.index} ({entry.kind.value}) is not the Acquire of epoch {message.epoch}"

@@ -1,0 +1,1 @@
+"""The model replicas that a PNode serves."""

@@ -1,0 +1,239 @@
+"""The models for which this PNode answers questions: whether there is memory, who may ask, and how long they are needed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from dcnr.config import Limits
+from dcnr.errors import DCNRError
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import from_canonical_json
+from dcnr.model.inference_memory import memory
+from dcnr.model.kv_cache_support import recomputed
+from dcnr.model.memory import mb
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.pnode.data_parallel.worker_process import Restarted
+from dcnr.pnode.hosting.tickets import Hosts
+from dcnr.pnode.links import Links
+from dcnr.protocol import messages as m
+
+_NOT_NEEDED = "no orchestrator needs it any more"
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Model:
+    message: m.ServeModel
+    reserved_bytes: int
+    cache_bytes: int
+    told: Served
+    """How its process is."""
+    needed: dict[PeerId, Instant] = field(default_factory=dict)
+    """Orchestrators that need it, each until then."""
+    tokens: dict[PeerId, tuple[str, ...]] = field(default_factory=dict)
+    permitted: Permit | None = None
+    source: PeerId = PeerId("")
+    """From whom the weights come."""
+    read: str = ""
+    """Newest token for them."""
+    ending: str = ""
+    """Why it answers nothing new."""
+    restarts: int = 0
+    tokens_per_s: float = 0.0
+    """As it was measured when its process was ready."""
+
+    @property
+    def failed(self) -> bool:
+        return self.told.state == "failed"
+
+
+class Servings:
+    """``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
+
+    def __init__(
+        self,
+        peer: PeerId,
+        hosts: Hosts,
+        links: Links,
+        limits: Limits,
+        out: list[Effect],
+        announce: Callable[[], None],
+        restarted: Restarted,
+    ) -> None:
+        self._peer, self._links, self._restarted = peer, links, restarted
+        self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
+        self._models: dict[str, _Model] = {}
+
+    @property
+    def compute(self) -> bool:
+        """Whether training leaves the processor to a serving process."""
+        return any(not model.failed for model in self._models.values())
+
+    def weights(self) -> set[Sha256]:
+        """The objects of all models here."""
+        return {state.sha256 for model in self._models.values() for state in model.message.states}
+
+    def neighbours(self) -> set[PeerId]:
+        """PNodes to which parts of models here send what they compute."""
+        found = set()
+        for model in self._models.values():
+            hosts = [part.host.peer for part in model.message.parts]
+            if hosts and not model.failed:
+                found.add(hosts[(hosts.index(self._peer) + 1) % len(hosts)])
+        return found
+
+    def states(self) -> tuple[m.ServingState, ...]:
+        return tuple(
+            m.ServingState(
+                serving=serving,
+                state="ending" if model.ending and not model.failed else model.told.state,
+                progress=model.told.progress,
+                reason=model.ending or model.told.reason,
+                serving_class=model.told.serving_class,
+                tokens_per_s=model.told.tokens_per_s,
+                open=model.told.open,
+                waiting=model.told.waiting,
+                slots=model.told.slots,
+                reserved_bytes=model.reserved_bytes,
+                name=model.message.name,
+            )
+            for serving, model in self._models.items()
+        )
+
+    def activity(self) -> tuple[m.ServingState, ...]:
+        """For the volunteer, who does not want to hear of every change of the speed."""
+        speeds = (model.tokens_per_s for model in self._models.values())
+        return tuple(replace(state, tokens_per_s=speed) for state, speed in zip(self.states(), speeds, strict=True))
+
+    # --- what orchestrators say ----------------------------------------------------------------------------------
+
+    def serve(self, now: Instant, peer: PeerId, message: m.ServeModel, away: str) -> None:
+        """``away``: why this PNode takes nothing new; '' = it does."""
+        model = self._models.get(message.serving)
+        if model is None:
+            if away:
+                return  # The orchestrators know it.
+            model = self._models[message.serving] = self._take(peer, message)
+            for part in message.parts:
+                if part.host.peer != self._peer:
+                    self._links.know(part.host)
+            self._announce()
+        elif not model.failed:
+            model.message = message
+        if peer == model.source and model.told.state == "loading":
+            model.read = next((state.token for state in message.states), "")
+        model.needed[peer] = Instant(now + message.time_to_live_s)
+        before = [token for token in model.tokens.get(peer, ()) if token != message.token]
+        model.tokens[peer] = (*before[-1:], message.token)
+
+    def end(self, peer: PeerId, serving: str) -> None:
+        if (model := self._models.get(serving)) is not None:
+            model.needed.pop(peer, None)
+
+    def _take(self, peer: PeerId, message: m.ServeModel) -> _Model:
+        failed = Served(serving=message.serving, state="failed")
+        model = _Model(message=message, reserved_bytes=0, cache_bytes=0, told=failed)
+        limits = self._limits
+        try:
+            network = rewritten(analyse(from_canonical_json(message.definition)), SERVING)
+            reason = recomputed(network)
+            part = next((part for part in message.parts if part.host.peer == self._peer), None)
+            own = None if part is None else part.vnodes
+            if message.parts and part is None:
+                reason = "no pipeline stage of the model is for this PNode"
+        except (DCNRError, ValueError, KeyError, TypeError) as error:
+            reason = f"the definition cannot be used: {error}"
+        if not reason:
+            needs = memory(network, message.precision, limits, own, message.positions)
+            least, free = needs.fixed + needs.least, self._hosts.free_bytes()
+            if least > free and self._hosts.contributors is not None:
+                free += self._hosts.contributors.make_room()
+            if least > free:
+                reason = f"the model needs {mb(least)}, and {mb(free)} are free"
+            else:
+                # Half of the rest stays free for training.
+                more = 0 if message.positions else min((free - least) // 2, needs.text * limits.answers_at_once)
+                model.cache_bytes = needs.least + more
+                model.reserved_bytes = needs.fixed + model.cache_bytes
+        if reason:
+            model.told = Served(serving=message.serving, state="failed", reason=reason)
+        else:
+            self._hosts.serving_bytes += model.reserved_bytes
+            self._start(peer, model)
+        return model
+
+    def _start(self, peer: PeerId, model: _Model) -> None:
+        model.told = Served(serving=model.message.serving, state="loading")
+        model.permitted, model.source = None, peer
+        hosts = [part.host.peer for part in model.message.parts]
+        part = hosts.index(self._peer) if hosts else 0
+        self._out.append(Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part))
+
+    # --- what becomes of their processes -----------------------------------------------------------------------
+
+    def served(self, event: Served) -> None:
+        model = self._models[event.serving]
+        before, model.told = model.told, event
+        if event.state == before.state:
+            return
+        if event.state == "ready":
+            model.tokens_per_s = event.tokens_per_s
+        elif event.state == "failed":
+            self._out.append(Emit(kind="serving_failed", data={"serving": event.serving, "reason": event.reason}))
+            if event.reason.startswith(HUNG):
+                self._restarted(SessionId(""), f"{event.reason}, while serving {model.message.name!r}")
+            if (
+                before.state == "ready"
+                and not model.message.parts  # The other ones cannot go on without what this one had cached.
+                and model.needed
+                and not model.ending
+                and model.restarts < self._limits.serving_restarts
+            ):
+                model.restarts += 1
+                self._start(next(iter(model.needed)), model)
+            else:
+                self._free(model)
+        elif event.state == "ended":
+            self._free(model)
+            del self._models[event.serving]
+        self._announce()
+
+    def _free(self, model: _Model) -> None:
+        self._hosts.serving_bytes -= model.reserved_bytes
+        model.reserved_bytes = 0
+
+    # --- time ----------------------------------------------------------------------------------------------------
+
+    def skip(self, gap_s: float) -> None:
+        """This process was paused, so that time does not count."""
+        for model in self._models.values():
+            model.needed = {peer: Instant(until + gap_s) for peer, until in model.needed.items()}
+
+    def deadline(self) -> list[Instant]:
+        return [until for model in self._models.values() if not model.ending for until in model.needed.values()]
+
+    def time_passed(self, now: Instant, away: str) -> None:
+        """End what is not needed any more, and everything if this PNode hands over what it hosts."""
+        limits = self._limits
+        for serving, model in list(self._models.items()):
+            model.needed = {peer: until for peer, until in model.needed.items() if until > now}
+            ending = away or ("" if model.needed else _NOT_NEEDED)
+            if model.failed:
+                if ending:
+                    del self._models[serving]
+                continue
+            if model.ending:
+                continue
+            if ending:
+                model.ending = ending
+                patience_s = limits.leave_patience_s if away else limits.answer_finish_s
+                self._out.append(StopServing(serving=serving, patience_s=patience_s))
+                self._announce()
+                continue
+            tokens = tuple(token for peer in model.needed for token in model.tokens[peer])
+            permit = Permit(serving=serving, tokens=tokens, read=model.read)
+            if permit != model.permitted:
+                model.permitted = permit
+                self._out.append(permit)

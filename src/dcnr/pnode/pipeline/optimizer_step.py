@@ -1,0 +1,123 @@
+"""Updates the VNodes of one host: when all segments here that use them have had all microbatches of the step, and the owner has sent
+the clipping factor."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dcnr.ids import VNodeId
+from dcnr.model.network import Segment
+from dcnr.pnode import tasks
+from dcnr.pnode.audit.anomalies import Watch
+from dcnr.pnode.audit.receipts import Receipts
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.jobs import CONTROL
+from dcnr.protocol import messages as m
+
+
+class Updates:
+    """See the module's docstring. ``updated`` is called after each update."""
+
+    def __init__(
+        self, host: Assignment, receipts: Receipts, snapshots: Snapshots, watch: Watch, updated: Callable[[], None]
+    ) -> None:
+        self._host = host
+        self._receipts = receipts
+        self._snapshots = snapshots
+        self._watch = watch
+        self._updated = updated
+        self._finished: dict[int, set[int]] = {}
+        """By step: segments that have had all microbatches."""
+        self._summarised: dict[int, set[VNodeId]] = {}
+        self.scales: dict[int, float] = {}
+        """(step, clipping factor) since the newest commit."""
+
+    def segment_finished(self, step: int, segment: Segment) -> None:
+        """A segment has had its last microbatch. Summarise or update VNodes that no other segment here still uses. Uses without a
+        gradient must also have read the old version."""
+        host, finished = self._host, self._finished.setdefault(step, set())
+        finished.add(segment.index)
+        ready = [
+            v
+            for v, state in host.states.items()
+            if state.updates and segment.index in state.segments and state.segments <= finished
+        ]
+        if finished >= set(host.segments):
+            del self._finished[step]
+        if not ready:
+            host.reports.flush()
+        elif host.recipe.clips_network:
+            host.flows.start(self._summarise(step, ready))
+        else:
+            host.flows.start(self._update(step, ready, 1.0))
+
+    async def _summarise(self, step: int, vnodes: list[VNodeId]) -> None:
+        """Tell the owner the norms of the gradients, from which it computes the clipping factor."""
+        host = self._host
+        result: tasks.Summarized = await host.compute(
+            CONTROL,
+            step,
+            host.recipe.microbatches,
+            vnodes[0],
+            lambda: tasks.Summarize(network=host.network, states=host.handles(vnodes), step=step),
+        )
+        self._summarised.setdefault(step, set()).update(vnodes)
+        self._receipts.summarized(step, result.summaries)
+        summaries = tuple(
+            m.StepSummary(vnode=v, grad_sq=square, finite=finite) for v, square, finite in result.summaries
+        )
+        host.report(step, m.StepSummaries(session=host.session, instance=host.instance, step=step, summaries=summaries))
+        if step in self.scales:  # A twin may be later than the hosts.
+            self._update_summarised(step)
+
+    def close(self, message: m.StepClose) -> None:
+        """The clipping factor has arrived: update all summarised VNodes. A repetition has no effect."""
+        self.scales.setdefault(message.step, message.grad_scale)
+        self._update_summarised(message.step)
+
+    def _update_summarised(self, step: int) -> None:
+        summarised = self._summarised.pop(step, set())
+        if ready := [v for v in self._host.states if v in summarised]:
+            self._host.flows.start(self._update(step, ready, self.scales[step]))
+
+    async def _update(self, step: int, vnodes: list[VNodeId], scale: float) -> None:
+        host = self._host
+        await self._snapshots.wait_for_copies(vnodes)
+        result: tasks.UpdateDone = await host.compute(
+            CONTROL,
+            step,
+            host.recipe.microbatches,
+            vnodes[0],
+            lambda: tasks.Update(
+                network=host.network,
+                recipe=host.recipe,
+                states=host.handles(vnodes),
+                step=step,
+                grad_scale=scale,
+                hashes=self._receipts.wanted,
+            ),
+        )
+        for v in vnodes:
+            host.states[v].version = step
+        self._receipts.updated(step, scale, result.hashes, result.not_finite)
+        host.report(
+            step,
+            m.Updated(
+                session=host.session,
+                instance=host.instance,
+                step=step,
+                vnodes=tuple(vnodes),
+                not_finite=result.not_finite,
+                update_s=result.seconds,
+                metrics=result.metrics,
+            ),
+        )
+        if step == self._snapshots.newest_step():
+            self._watch.keep(step)
+        self._snapshots.updated(step, [v for v in vnodes if v not in result.not_finite])
+        self._updated()
+
+    def committed(self, step: int) -> None:
+        """The manifest of the commit has the factors up to this step."""
+        self.scales = {s: scale for s, scale in self.scales.items() if s > step}

@@ -1,0 +1,168 @@
+"""The tensors that a host sends to others. Each is repeated on every new link until it is answered.
+
+In a session whose parts are computed twice, the PNode at the other end has a *twin*, which gets the same tensors. A host that is a
+twin itself holds its tensors back until it takes the other one's place.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+
+from dcnr.ids import Incarnation, PeerId
+from dcnr.machine import Handle, Instant, Release, Send, TensorRef
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.protocol import messages as m
+from dcnr.protocol.messages import Direction, FrameStatus
+
+FrameKey = tuple[int, Direction, int, int]
+"""(edge, direction, step, microbatch): together with the host's instances, the key of a frame that is consumed once."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Pending:
+    """A frame without an answer."""
+
+    peer: PeerId
+    frame: m.TensorFrame
+    again_at: Instant | None = None
+    """When to repeat the frame after ``NO_TICKET``, because the ticket may be on its way."""
+    pause_s: float = 0.1
+
+
+class Outbox:
+    """See the module's docstring."""
+
+    def __init__(self, host: Assignment) -> None:
+        self._host = host
+        self._microbatches = host.recipe.microbatches
+        self._pending: dict[tuple[PeerId, FrameKey], _Pending] = {}
+        self._targets: Counter[Handle] = Counter()
+        """Number of peers that have not answered about a tensor."""
+        self._twins = {twin.peer: twin.twin for twin in host.tickets.twins}
+        self._moved: dict[PeerId, PeerId] = {}
+        """Lost hosts, and the twins that have taken their places."""
+        self._held_back = host.tickets.held_back
+        self._newest = 0
+        """Number of the newest microbatch, counted from the first step."""
+
+    def send(
+        self, peer: PeerId, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef
+    ) -> None:
+        """Send a tensor, and take over the reference to it."""
+        peer = self.successor(peer)
+        targets = (peer, self._twins[peer]) if peer in self._twins else (peer,)
+        self._targets[tensor.handle] = len(targets)
+        for target in targets:
+            self._add(target, edge, direction, step, microbatch, tensor)
+        if self._held_back:
+            self._forget_old(step * self._microbatches + microbatch)
+
+    def successor(self, peer: PeerId) -> PeerId:
+        """The PNode that has the part that ``peer`` had at first."""
+        while peer in self._moved:
+            peer = self._moved[peer]
+        return peer
+
+    def _add(
+        self, peer: PeerId, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef
+    ) -> None:
+        host = self._host
+        neighbour = host.neighbours.get(peer)
+        frame = m.TensorFrame(
+            session=host.session,
+            edge=edge,
+            direction=direction,
+            step=step,
+            microbatch=microbatch,
+            source_instance=host.instance,
+            target_instance=host.instance,
+            target_incarnation=neighbour.incarnation if neighbour else Incarnation(boot=0, nonce=""),
+            tensor=tensor,
+        )
+        pending = _Pending(peer=peer, frame=frame)
+        self._pending[peer, (edge, direction, step, microbatch)] = pending
+        if not self._held_back:
+            self._send(pending)
+
+    def _forget_old(self, number: int) -> None:
+        """A microbatch is only opened when those before the window are done everywhere, so nobody will need their tensors."""
+        self._newest = max(self._newest, number)
+        oldest = self._newest - self._host.tickets.window
+        for key in [key for key, p in self._pending.items() if self._number(p.frame) <= oldest]:
+            self._release(key)
+
+    def _number(self, frame: m.TensorFrame) -> int:
+        return frame.step * self._microbatches + frame.microbatch
+
+    def replaced(self, lost: PeerId, by: PeerId) -> None:
+        """See :class:`~dcnr.protocol.messages.Replaced`."""
+        if by:
+            self._moved[lost] = by
+        self._twins = {peer: twin for peer, twin in self._twins.items() if lost not in (peer, twin)}
+        for key in [key for key in self._pending if key[0] == lost]:
+            self._release(key)
+        if by == self._host.me:
+            self._held_back = False
+            for pending in self._pending.values():
+                self._send(pending)
+
+    def _send(self, pending: _Pending) -> None:
+        pending.again_at = None
+        self._host.out.append(Send(peer=pending.peer, message=pending.frame))
+
+    def link_up(self, peer: PeerId) -> None:
+        """Repeat frames that an older link may have lost."""
+        for pending in self._pending.values():
+            if pending.peer == peer and not self._held_back:
+                self._send(pending)
+
+    def waits_for(self) -> set[PeerId]:
+        """Peers that have not answered."""
+        return set() if self._held_back else {pending.peer for pending in self._pending.values()}
+
+    def answered(self, now: Instant, peer: PeerId, ack: m.FrameAck) -> None:
+        host = self._host
+        key = peer, (ack.edge, ack.direction, ack.step, ack.microbatch)
+        pending = self._pending.get(key)
+        if pending is None:
+            return
+        match ack.status:
+            case FrameStatus.NO_TICKET if host.serving:
+                # Nothing is opened before all hosts have tickets, so the receiver must have dropped its own.
+                self._release(key)
+                self._fail(ack, "ticket", f"{peer} has dropped its ticket")
+            case FrameStatus.NO_TICKET:
+                pending.again_at = Instant(now + pending.pause_s)
+                pending.pause_s = min(2 * pending.pause_s, host.limits.redial_most_s)
+            case FrameStatus.ACCEPTED | FrameStatus.DUPLICATE | FrameStatus.STALE | FrameStatus.REFUSED:
+                self._release(key)
+                if ack.status is FrameStatus.REFUSED:
+                    self._fail(ack, "compute", f"{peer} refused: {ack.reason}")
+
+    def _release(self, key: tuple[PeerId, FrameKey]) -> None:
+        handle = self._pending.pop(key).frame.tensor.handle
+        self._targets[handle] -= 1
+        if not self._targets[handle]:
+            del self._targets[handle]
+            self._host.out.append(Release(handles=(handle,)))
+
+    def _fail(self, ack: m.FrameAck, cause: str, reason: str) -> None:
+        edge = self._host.network.definition.edges[max(ack.edge, 0)]
+        self._host.fail(edge.source, ack.step, ack.microbatch, cause, reason)
+
+    def send_again(self, now: Instant) -> Instant | None:
+        """Repeat frames that found no ticket. Returns when to come back."""
+        soonest: Instant | None = None
+        for pending in self._pending.values():
+            if pending.again_at is not None and pending.again_at <= now:
+                self._send(pending)
+            if pending.again_at is not None and (soonest is None or pending.again_at < soonest):
+                soonest = pending.again_at
+        return soonest
+
+    def clear(self) -> list[Handle]:
+        """Forget everything. The caller releases the handles."""
+        handles = list(self._targets)
+        self._pending, self._targets = {}, Counter()
+        return handles

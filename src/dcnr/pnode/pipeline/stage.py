@@ -1,0 +1,390 @@
+"""The microbatches of one host: each segment runs forward when its inputs are complete and its weights are right, then backward. What it
+gives goes to the next segment, here or on another PNode."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from dcnr.ids import PeerId
+from dcnr.machine import Handle, Release, TensorRef
+from dcnr.model.network import Segment
+from dcnr.pnode import tasks
+from dcnr.pnode.audit.anomalies import Watch
+from dcnr.pnode.audit.evidence import Exhibits
+from dcnr.pnode.audit.receipts import Receipts
+from dcnr.pnode.audit.tolerance_check import Comparisons
+from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.hosting.reports import begins_with_updates
+from dcnr.pnode.jobs import BACKWARD, FORWARD
+from dcnr.pnode.pipeline.optimizer_step import Updates
+from dcnr.pnode.pipeline.outbox import FrameKey, Outbox
+from dcnr.protocol import messages as m
+from dcnr.protocol.messages import Direction, FrameStatus
+
+
+@dataclass(slots=True, kw_only=True)
+class Part:
+    """One microbatch at one segment."""
+
+    inputs: dict[int, TensorRef] = field(default_factory=dict)
+    grads: dict[int, TensorRef] = field(default_factory=dict)
+    saved: Handle | None = None
+    forward_queued: bool = False
+    forward_done: bool = False
+    backward_queued: bool = False
+    closed: bool = False
+    forward_s: float = 0.0
+    squares: tuple[m.MetricValue, ...] = ()
+    """Sums of squares for the network's activation metrics, which are sent with the microbatch's ``Done``."""
+
+    def take_saved(self) -> Handle:
+        """For the task that runs backward, which takes over the reference."""
+        saved, self.saved = self.saved, None
+        assert saved is not None
+        return saved
+
+
+@dataclass(slots=True, kw_only=True)
+class Microbatch:
+    """One microbatch at this host: its parts, and the rows that sources and costs share."""
+
+    parts: dict[int, Part]
+    opened: m.OpenMicrobatch | None = None
+    columns: dict[str, TensorRef] | None = None
+
+
+class Pipeline:
+    """See the module's docstring."""
+
+    def __init__(
+        self,
+        host: Assignment,
+        *,
+        outbox: Outbox,
+        updates: Updates,
+        receipts: Receipts,
+        watch: Watch,
+        exhibits: Exhibits,
+        comparisons: Comparisons,
+    ) -> None:
+        self._host = host
+        self._outbox = outbox
+        self._updates = updates
+        self._receipts = receipts
+        self._watch = watch
+        self._exhibits = exhibits
+        self._comparisons = comparisons
+        self._microbatches: dict[tuple[int, int], Microbatch] = {}
+        self._forwards: dict[tuple[int, int], int] = {}
+        """(step, segment without backward) to the microbatches it has done."""
+        self._next_backward: dict[int, tuple[int, int]] = {}
+        self._seen: dict[FrameKey, str | None] = {}
+        self._begins_with_updates = host.tickets.batched and begins_with_updates(
+            host.network, host.all_segments, host.recipe, host.limits
+        )
+
+    def too_many(self, step: int, microbatch: int) -> str:
+        """Why this microbatch cannot be opened in addition to those that are open, or ''."""
+        window = self._host.tickets.window
+        if (step, microbatch) in self._microbatches or len(self._microbatches) < window:
+            return ""
+        return f"more than {window} microbatches are open"
+
+    def _microbatch(self, step: int, microbatch: int) -> Microbatch:
+        key = (step, microbatch)
+        found = self._microbatches.get(key)
+        if found is None:
+            found = Microbatch(parts={index: Part() for index in self._host.segments})
+            self._microbatches[key] = found
+        return found
+
+    # --- what arrives ---------------------------------------------------------------------------------------
+
+    def opened(self, message: m.OpenMicrobatch) -> None:
+        self._microbatch(message.step, message.microbatch).opened = message
+
+    def rows_arrived(self, step: int, microbatch: int, tensors: tuple[TensorRef, ...]) -> None:
+        """The rows of an opened microbatch are here."""
+        work = self._microbatches[step, microbatch]
+        assert work.opened is not None
+        names = tuple(t.column for t in work.opened.inline) if work.opened.inline else work.opened.rows[0].columns
+        work.columns = dict(zip(names, tensors, strict=True))
+        self._receipts.opened(work.opened, work.columns)
+        for tensor in tensors:
+            self._exhibits.entered(step, tensor)
+        self._run(step, microbatch)
+
+    def status(self, frame: m.TensorFrame) -> tuple[FrameStatus, str]:
+        """The answer to a frame, decided by its header. ``ACCEPTED`` = it is needed and fits into memory."""
+        host, forward = self._host, frame.direction is Direction.FORWARD
+        segment = (host.enters if forward else host.leaves).get(frame.edge)
+        if segment is None or segment.index not in host.segments:
+            return FrameStatus.REFUSED, f"edge {frame.edge} does not end here"
+        if not forward and frame.edge not in segment.grads_in:
+            return FrameStatus.REFUSED, f"edge {frame.edge} carries no gradient"
+        if not host.serving and not (
+            1 <= frame.step <= host.recipe.steps and 0 <= frame.microbatch < host.recipe.microbatches
+        ):
+            return FrameStatus.REFUSED, f"no microbatch {frame.microbatch} of step {frame.step} in this session"
+        wanted, shape = host.expected(frame.edge), frame.tensor.shape
+        fits = (
+            len(shape) == len(wanted.shape) and all(0 < s <= w for s, w in zip(shape, wanted.shape, strict=True))
+            if host.serving
+            else shape == wanted.shape
+        )
+        if not fits or frame.tensor.dtype != wanted.dtype:
+            edge = host.network.definition.edges[frame.edge]
+            return (
+                FrameStatus.REFUSED,
+                f"edge {frame.edge} ({edge.source} to {edge.target}): found {frame.tensor.dtype} {list(shape)}, "
+                f"expected {wanted.dtype} {list(wanted.shape)}",
+            )
+        if self._key(frame) in self._seen or frame.step < self._forgotten_before():
+            return FrameStatus.DUPLICATE, ""
+        reason = self.too_many(frame.step, frame.microbatch)
+        return FrameStatus.REFUSED if reason else FrameStatus.ACCEPTED, reason
+
+    @staticmethod
+    def _key(frame: m.TensorFrame) -> FrameKey:
+        return (frame.edge, frame.direction, frame.step, frame.microbatch)
+
+    def _forgotten_before(self) -> int:
+        """Frames of earlier steps have all been consumed."""
+        return self._host.reports.newest_step - self._host.tickets.window - 1
+
+    def sender(self, frame: m.TensorFrame) -> PeerId:
+        """The PNode that hosts the other end of a frame's edge."""
+        other = (self._host.leaves if frame.direction is Direction.FORWARD else self._host.enters)[frame.edge]
+        return self._outbox.successor(PeerId(other.host))
+
+    def diverges(self, frame: m.TensorFrame) -> bool:
+        """Whether a frame with the same key but other bytes has arrived."""
+        known = self._seen.get(self._key(frame))
+        return known is not None and frame.tensor.digest is not None and known != frame.tensor.digest
+
+    def arrived(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
+        """A tensor of another PNode is here. Takes over the reference to it."""
+        self._receipts.received((edge, direction), step, microbatch, tensor)
+        self._exhibits.entered(step, tensor)
+        self._deliver(edge, direction, step, microbatch, tensor)
+
+    def _deliver(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
+        self._seen[(edge, direction, step, microbatch)] = tensor.digest
+        segment = (self._host.enters if direction is Direction.FORWARD else self._host.leaves)[edge]
+        part = self._microbatch(step, microbatch).parts[segment.index]
+        (part.inputs if direction is Direction.FORWARD else part.grads)[edge] = tensor
+        self._run(step, microbatch)
+
+    def _pass_on(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
+        """Give a tensor to the segment at the other end of an edge, here or on a peer."""
+        host = self._host
+        peer = PeerId((host.enters if direction is Direction.FORWARD else host.leaves)[edge].host)
+        if peer == host.me:
+            self._deliver(edge, direction, step, microbatch, tensor)
+            return
+        self._receipts.sent((edge, direction), step, microbatch, tensor)
+        if host.auditing:
+            self._comparisons.sent((edge, direction), step, microbatch, tensor)
+            host.out.append(Release(handles=(tensor.handle,)))
+        else:
+            self._outbox.send(peer, edge, direction, step, microbatch, tensor)
+
+    # --- what runs ------------------------------------------------------------------------------------------
+
+    def run_possible(self) -> None:
+        """States have changed, so tasks of any microbatch may have become possible."""
+        for key in sorted(self._microbatches):
+            self._run(*key)
+
+    def _run(self, step: int, microbatch: int) -> None:
+        """Queue the tasks of a microbatch that have become possible."""
+        work = self._microbatches.get((step, microbatch))
+        if work is None:
+            return
+        for index, part in work.parts.items():
+            segment = self._host.segments[index]
+            if not part.forward_queued:
+                if self._can_run_forward(step, work, segment, part):
+                    self._host.flows.start(self._forward(step, microbatch, work, segment, part))
+            elif part.forward_done and self._can_run_backward(step, microbatch, segment, part):
+                self._host.flows.start(self._backward(step, microbatch, segment, part))
+
+    def _can_run_forward(self, step: int, work: Microbatch, segment: Segment, part: Part) -> bool:
+        if len(part.inputs) < len(segment.in_edges) or (segment.by_reference and work.columns is None):
+            return False
+        version = step - 1  # With a delay, that state has the weights for this step, too.
+        states = (self._host.states[vnode] for vnode in segment.states)
+        return all(s.handle is not None and (not s.updates or s.version == version) for s in states)
+
+    def _can_run_backward(self, step: int, microbatch: int, segment: Segment, part: Part) -> bool:
+        """Microbatches go back in their order, so that gradients are summed in it."""
+        if (
+            not segment.backward
+            or part.backward_queued
+            or self._host.serving
+            or len(part.grads) < len(segment.grads_in)
+        ):
+            return False
+        following = self._next_backward.get(segment.index, (self._host.tickets.base_step + 1, 0))
+        return (step, microbatch) == following
+
+    async def _forward(self, step: int, microbatch: int, work: Microbatch, segment: Segment, part: Part) -> None:
+        part.forward_queued = True
+        host, definition = self._host, self._host.network.definition
+        inputs = [part.inputs[edge] for edge in segment.in_edges]
+        valid: tuple[int, ...] = ()
+        if segment.by_reference:
+            assert work.columns is not None
+            assert work.opened is not None
+            counts = {c.vnode: c.count for c in work.opened.valid_targets}
+            valid = tuple(counts[definition.costs[c].node_id] for c in segment.costs)
+            entries = (definition.inputs[i] for i in segment.inputs)
+            inputs += [work.columns[entry.name if work.opened.inline else entry.column] for entry in entries]
+            inputs += [work.columns[definition.costs[c].target] for c in segment.costs]
+        wanted = tuple(
+            (position, (r.vnode, r.slot, r.last_position))
+            for position, r in enumerate(host.tickets.results)
+            if r.vnode in segment.vnodes
+        )
+        watched = self._watch.among(segment.in_edges, Direction.FORWARD)
+        result: tasks.ForwardDone = await host.compute(
+            FORWARD,
+            step,
+            microbatch,
+            segment.vnodes[0],
+            lambda: tasks.Forward(
+                network=host.network,
+                recipe=host.recipe,
+                segment=segment,
+                states=host.handles(segment.states),
+                inputs=tuple(inputs),
+                valid_targets=valid,
+                step=step,
+                microbatch=microbatch,
+                first_row=microbatch * host.tickets.rows,
+                training=not host.serving,
+                results=tuple(r for _, r in wanted),
+                top_k=host.tickets.top_k,
+                measured=tuple(part.inputs[edge] for edge, _ in watched),
+            ),
+        )
+        self._watch.measured(step, watched, result.measures)
+        part.forward_done = True
+        part.saved = result.saved
+        part.forward_s = result.seconds
+        part.squares = result.squares
+        host.out.append(Release(handles=tuple(t.handle for t in part.inputs.values())))
+        part.inputs = {}
+        correct = result.correct or ((),) * len(segment.costs)
+        for cost, loss, counted in zip(segment.costs, result.losses, correct, strict=True):
+            vnode = definition.costs[cost].node_id
+            self._receipts.loss(step, microbatch, vnode, loss)
+            host.report(
+                step,
+                m.Loss(
+                    session=host.session,
+                    instance=host.instance,
+                    vnode=vnode,
+                    step=step,
+                    microbatch=microbatch,
+                    loss=loss,
+                    correct=counted,
+                ),
+                waits=True,
+            )
+        for (position, _), tensor in zip(wanted, result.results, strict=True):
+            self._outbox.send(host.owner, -1 - position, Direction.FORWARD, step, microbatch, tensor)
+        if not segment.backward or host.serving:
+            self._close(step, microbatch, segment, part, 0.0)
+        for edge, tensor in zip(segment.out_edges, result.outputs, strict=True):
+            self._pass_on(edge, Direction.FORWARD, step, microbatch, tensor)
+        if not segment.backward and not host.serving:
+            key = (step, segment.index)
+            self._forwards[key] = self._forwards.get(key, 0) + 1
+            if self._forwards[key] == host.recipe.microbatches:
+                del self._forwards[key]
+                self._updates.segment_finished(step, segment)
+        self._receipts.sign_complete()
+        self._run(step, microbatch)
+
+    async def _backward(self, step: int, microbatch: int, segment: Segment, part: Part) -> None:
+        part.backward_queued = True
+        host = self._host
+        grads = tuple(part.grads[edge] for edge in segment.grads_in)
+        watched = self._watch.among(segment.grads_in, Direction.BACKWARD)
+        result: tasks.BackwardDone = await host.compute(
+            BACKWARD,
+            step,
+            microbatch,
+            segment.vnodes[0],
+            lambda: tasks.Backward(
+                network=host.network,
+                segment=segment,
+                saved=part.take_saved(),
+                states=host.handles(segment.states),
+                grads=grads,
+                step=step,
+                microbatch=microbatch,
+                # With what the next backward leaves, as many as there is memory for.
+                apart_most=host.tickets.window - 1,
+                measured=tuple(part.grads[edge] for edge, _ in watched),
+            ),
+        )
+        self._watch.measured(step, watched, result.measures)
+        part.grads = {}
+        host.out.append(Release(handles=tuple(g.handle for g in grads)))
+        last = microbatch + 1 == host.recipe.microbatches
+        following = (step + 1, 0) if last else (step, microbatch + 1)
+        self._next_backward[segment.index] = following
+        self._close(step, microbatch, segment, part, result.seconds)
+        for edge, tensor in zip(segment.grads_out, result.grads, strict=True):
+            self._pass_on(edge, Direction.BACKWARD, step, microbatch, tensor)
+        if last:
+            self._updates.segment_finished(step, segment)
+        self._receipts.sign_complete()
+        self._run(*following)
+
+    def _close(self, step: int, microbatch: int, segment: Segment, part: Part, backward_s: float) -> None:
+        """The segment's last task for the microbatch is done."""
+        host = self._host
+        part.closed = True
+        self._receipts.closed(step)
+        work = self._microbatches[(step, microbatch)]
+        if all(p.closed for p in work.parts.values()):
+            if work.columns:
+                host.out.append(Release(handles=tuple(t.handle for t in work.columns.values())))
+            del self._microbatches[(step, microbatch)]
+        host.report(
+            step,
+            m.Done(
+                session=host.session,
+                instance=host.instance,
+                segment=segment.index,
+                step=step,
+                microbatch=microbatch,
+                forward_s=part.forward_s,
+                backward_s=backward_s,
+                squares=part.squares,
+            ),
+            waits=bool(segment.grads_out) or self._opens_late(step, segment),
+        )
+        old = self._forgotten_before()
+        if self._seen and next(iter(self._seen))[2] < old:
+            self._seen = {key: digest for key, digest in self._seen.items() if key[2] >= old}
+
+    def _opens_late(self, step: int, segment: Segment) -> bool:
+        """Whether the owner may hear with the last report of a step that its microbatches are done. It then opens those of the next
+        one, which have to wait for the clipping factor."""
+        return bool(segment.gradient_vnodes) and self._begins_with_updates and (step + 1, 0) in self._microbatches
+
+    def clear(self) -> list[Handle]:
+        """Forget all microbatches. The caller releases the handles."""
+        handles: list[Handle] = []
+        for work in self._microbatches.values():
+            handles += [t.handle for t in (work.columns or {}).values()]
+            for part in work.parts.values():
+                handles += [t.handle for t in (*part.inputs.values(), *part.grads.values())]
+                if part.saved is not None:
+                    handles.append(part.saved)
+        self._microbatches = {}
+        return handles

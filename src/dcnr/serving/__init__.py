@@ -1,1 +1,0 @@
-"""What a process decides that answers questions to a model."""

@@ -1,0 +1,360 @@
+"""The object store in a local folder, which is the default.
+
+An object is a file below the root, named by its key. The log needs one operation from a store: an atomic, exclusive and
+durable create. Here a temporary file is written and fsynced, then hard-linked to its final name (POSIX lets exactly one
+link succeed), and the folder is fsynced. A writer that is killed at any point leaves a complete object or none, and at
+worst a temporary file, which the next start removes. A running writer holds a lock on its temporary file, which ends with
+the process. If the file is removed between its creation and its lock, the writer notices that and creates another one.
+
+Where there are no hard links, the file is renamed, and a lock makes sure that nobody else creates the name meanwhile. Locks do not reach
+other machines that share such a folder.
+
+obstore's ``LocalStore`` also creates exclusively, but never calls fsync: after a power failure an acknowledged log entry
+could be empty. Therefore DCNR only uses obstore for S3.
+
+A root that is unmounted or deleted while it is in use must not look like an empty store. So the folder of temporary files
+is only created at the start, and if it is missing later, the error is :class:`~dcnr.errors.StoreUnavailable`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import hashlib
+import os
+import secrets
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Executor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, NoReturn, ParamSpec, TypeVar
+
+from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
+from dcnr.ids import Sha256
+from dcnr.runtime.durable import lock, sync_file, sync_folder, tell_lack
+from dcnr.store.names import checked, full
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_TEMPORARY = ".tmp"
+_NAMES_LOCK = ".names.lock"
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
+_NO_LINKS = frozenset({errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS})
+_WRITE_BYTES = 512 << 10
+"""Chunks of a new object are written when they have this size together."""
+_HASH_BYTES = 64 << 20
+"""So much of an object is hashed by one call in a thread: 0.2 s at 300 MB/s."""
+_ATTEMPTS = 10
+"""An attempt only fails if another process starts within the microseconds between a file's creation and its lock."""
+
+
+class FolderStore:
+    """See the module's docstring. The ``*_now`` methods block; the port's run them in a thread."""
+
+    def __init__(self, root: Path, threads: Executor | None = None) -> None:
+        """Creates the folder and removes files of killed writers. Use ``open_store``, which also tests the store.
+        ``threads``: others than those of the event loop."""
+        self.root = root
+        self._threads = threads
+        self.url = root.as_uri()
+        self._temporary = root / _TEMPORARY
+        self._durable_folders: set[Path] = set()
+        try:
+            made = [folder for folder in (root, *root.parents) if not folder.exists()]
+            self._temporary.mkdir(parents=True, exist_ok=True)
+            self._remove_strays()
+            for folder in (root, *(folder.parent for folder in made)):
+                sync_folder(folder)
+        except OSError as error:
+            reason = f"{error.strerror or error} ({error.filename or root})"
+            raise StoreUnavailable(f"store {self.url} cannot be opened: {reason}") from error
+
+    # --- the port ------------------------------------------------------------------------------------------
+
+    async def create(self, key: str, data: bytes) -> None:
+        await self._in_thread(self.create_now, key, data)
+
+    async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
+        """Like :meth:`create`, with :data:`_WRITE_BYTES` and a chunk in memory. If ``chunks`` ends early, nothing is stored.
+
+        Raises :class:`AlreadyExists`, where possible before a chunk is read, and :class:`CorruptObject`.
+        """
+        target = self._path(key)
+        digest = hashlib.sha256()
+        unwritten = ExitStack()
+        # Every change of the thread costs processor time, so chunks are written together, and the last ones with the rest.
+        waiting: list[bytes] = []
+        waiting_bytes = 0
+
+        def begin() -> BinaryIO:
+            self._prepare(key, target)
+            return unwritten.enter_context(self._temporary_file())
+
+        def write(file: BinaryIO) -> None:
+            for chunk in waiting:
+                digest.update(chunk)
+                file.write(chunk)
+            waiting.clear()
+
+        def end(file: BinaryIO) -> None:
+            write(file)
+            if digest.hexdigest() != sha256:
+                raise CorruptObject(f"{key} is refused: the hash of the {file.tell()} received bytes is wrong")
+            self._publish(key, file, target)
+            unwritten.close()
+
+        # Only errors of the file are errors of the store. Exceptions of ``chunks`` are passed on.
+        try:
+            file = await self._blocking(target, begin)
+            async for chunk in chunks:
+                waiting.append(chunk)
+                waiting_bytes += len(chunk) or 1  # Empty chunks must not pile up.
+                if waiting_bytes >= _WRITE_BYTES:
+                    await self._blocking(target, write, file)
+                    waiting_bytes = 0
+            await self._blocking(target, end, file)
+        except BaseException:
+            await self._blocking(target, unwritten.close)
+            raise
+
+    async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
+        return await self._in_thread(self.get_now, key, start, length)
+
+    async def sha256(self, key: str) -> Sha256:
+        digest = hashlib.sha256()
+        start = 0
+        while True:  # One call for all of a large object would delay the end of the process.
+            size = await self._in_thread(self._hash, key, start, digest.update)
+            start += size
+            if size < _HASH_BYTES:
+                return Sha256(digest.hexdigest())
+
+    async def signed_get(self, key: str, valid_s: float) -> None:
+        """A folder does not offer addresses."""
+
+    async def put_hint(self, key: str, data: bytes) -> None:
+        await self._in_thread(self.put_hint_now, key, data)
+
+    async def delete(self, key: str) -> None:
+        await self._in_thread(self.delete_now, key)
+
+    async def size(self, key: str) -> int:
+        return await self._in_thread(self.size_now, key)
+
+    # --- the same, blocking --------------------------------------------------------------------------------
+
+    def create_now(self, key: str, data: bytes) -> None:
+        """Create an object durably. Raises :class:`AlreadyExists` if the name exists."""
+        target = self._path(key)
+        try:
+            self._prepare(key, target)
+            with self._temporary_file() as file:
+                file.write(data)
+                self._publish(key, file, target)
+        except OSError as error:
+            raise self._unavailable(error, target) from error
+
+    def get_now(self, key: str, start: int = 0, length: int | None = None) -> bytes:
+        """``length`` bytes from ``start``, or fewer if the object is shorter. Raises :class:`NotFound`."""
+        target = self._path(key)
+        with self._reading(key, target), target.open("rb") as file:
+            file.seek(start)
+            return file.read(-1 if length is None else length)
+
+    def size_now(self, key: str) -> int:
+        """Size in bytes. Raises :class:`NotFound`."""
+        target = self._path(key)
+        with self._reading(key, target), target.open("rb") as file:
+            return os.fstat(file.fileno()).st_size
+
+    def put_hint_now(self, key: str, data: bytes) -> None:
+        """Replace an object by renaming, so that readers see either the old or the new bytes. Hints need no fsync."""
+        target = self._path(key)
+        try:
+            self._temporary.stat()
+            self._make_folder(target.parent)
+            with self._temporary_file() as file:
+                file.write(data)
+                file.flush()
+                os.replace(file.name, target)
+        except OSError as error:
+            raise self._unavailable(error, target) from error
+
+    def delete_now(self, key: str) -> None:
+        """Delete an object; a missing one is ignored. There is no fsync, because a deletion may be repeated."""
+        target = self._path(key)
+        try:
+            target.unlink(missing_ok=True)
+        except (NotADirectoryError, IsADirectoryError):
+            return
+        except OSError as error:
+            raise self._unavailable(error, target) from error
+
+    def list_now(self, prefix: str) -> list[str]:
+        """Names that begin with ``prefix`` (which need not end at a '/'), ascending."""
+        folder_key, slash, _ = prefix.rpartition("/")
+        top = self._path(folder_key) if folder_key else self.root
+        keys: list[str] = []
+        try:
+            self._temporary.stat()
+            # Each with the beginning of its names. To make a path of each name would take ten times as long as to read it.
+            folders = [(str(top), folder_key + slash)] if top.is_dir() else []
+            while folders:
+                folder, beginning = folders.pop()
+                with os.scandir(folder) as entries:
+                    for entry in entries:
+                        key = beginning + entry.name
+                        if entry.name.startswith(".") or not key.startswith(prefix):
+                            continue
+                        if entry.is_dir(follow_symlinks=False):
+                            folders.append((entry.path, f"{key}/"))
+                        else:
+                            keys.append(key)
+        except OSError as error:
+            raise self._unavailable(error, top) from error
+        return sorted(keys)
+
+    # --- inside --------------------------------------------------------------------------------------------
+
+    def _path(self, key: str) -> Path:
+        return self.root.joinpath(*checked(key).split("/"))
+
+    def _hash(self, key: str, start: int, update: Callable[[bytes], None]) -> int:
+        """Pass the next :data:`_HASH_BYTES` on, piece by piece. Returns how many there were."""
+        target = self._path(key)
+        size = 0
+        with self._reading(key, target), target.open("rb") as file:
+            file.seek(start)
+            while size < _HASH_BYTES and (piece := file.read(_WRITE_BYTES)):
+                update(piece)
+                size += len(piece)
+        return size
+
+    def _prepare(self, key: str, target: Path) -> None:
+        """Checks before the bytes of a new object are written."""
+        self._temporary.stat()  # Raise an error if the root is missing, instead of creating a folder in its place.
+        if target.exists():  # Save time if the object exists. Only the link decides.
+            self._taken(key, target)
+        self._make_folder(target.parent)
+
+    def _publish(self, key: str, file: BinaryIO, target: Path) -> None:
+        """Make the bytes durable, then create the name, then make the name durable."""
+        file.flush()
+        sync_file(file.fileno())
+        try:
+            os.link(file.name, target)
+        except FileExistsError:
+            # NFS repeats a request whose answer was lost, and then refuses the name that it has just created (open(2)).
+            if not os.path.samestat(os.fstat(file.fileno()), target.stat()):
+                self._taken(key, target)
+        except OSError as error:
+            if error.errno not in _NO_LINKS or not self._rename(key, file, target):
+                raise
+        sync_folder(target.parent)
+
+    def _rename(self, key: str, file: BinaryIO, target: Path) -> bool:
+        """Create the name where there are no hard links. Returns whether that is possible."""
+        path = self.root / _NAMES_LOCK
+        with path.open("ab") as guard:
+            if not lock(guard.fileno(), path, wait=True):
+                return False
+            tell_lack(guard.fileno(), self.root, "has no hard links, so only one machine may use a store there")
+            if target.exists():
+                self._taken(key, target)
+            os.rename(file.name, target)
+        return True
+
+    def _taken(self, key: str, target: Path) -> NoReturn:
+        if target.is_dir():
+            raise StoreError(f"{key!r} is the prefix of other names in {self.url}")
+        # The other writer may have been killed between its link and its fsync. The caller will rely on the existing
+        # name, so make it durable here too.
+        self._make_folder(target.parent)
+        sync_folder(target.parent)
+        raise AlreadyExists(f"{key} exists in {self.url}")
+
+    @contextmanager
+    def _temporary_file(self) -> Iterator[BinaryIO]:
+        """A new locked file, whose temporary name is always removed at the end."""
+        for _ in range(_ATTEMPTS):
+            path = self._temporary / secrets.token_hex(16)
+            try:
+                with path.open("xb") as file:
+                    lock(file.fileno(), path, wait=True)
+                    # If it still exists after it is locked, no other process will remove it.
+                    if os.fstat(file.fileno()).st_nlink:
+                        yield file
+                        return
+            finally:
+                path.unlink(missing_ok=True)
+        raise StoreUnavailable(f"{self._temporary}: temporary files disappear immediately after they are created")
+
+    @contextmanager
+    def _reading(self, key: str, target: Path) -> Iterator[None]:
+        try:
+            yield
+        except (FileNotFoundError, IsADirectoryError, NotADirectoryError) as error:
+            if not self._temporary.is_dir():
+                raise self._unavailable(error, target) from error
+            raise NotFound(f"{key} is not in {self.url}") from error
+        except OSError as error:
+            raise self._unavailable(error, target) from error
+
+    def _in_thread(self, work: Callable[..., _T], *arguments: object) -> asyncio.Future[_T]:
+        return asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+
+    async def _blocking(self, target: Path, work: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
+        """Run ``work`` in a thread and map its errors. If the caller is cancelled, wait for the end of the thread.
+
+        The caller would otherwise remove a file that the thread still uses.
+        """
+        task = self._in_thread(partial(work, *arguments, **options))
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            await asyncio.wait({task})
+            if not task.cancelled():
+                task.exception()
+            raise
+        except OSError as error:
+            raise self._unavailable(error, target) from error
+
+    def _remove_strays(self) -> None:
+        for stray in self._temporary.iterdir():
+            try:
+                with stray.open("r+b") as file:
+                    if lock(file.fileno(), stray):  # Without locks, nobody knows whether it is in use.
+                        stray.unlink(missing_ok=True)
+            except (FileNotFoundError, BlockingIOError):
+                continue  # Its writer is running or has just finished.
+            except PermissionError:
+                continue  # It belongs to another user.
+
+    def _make_folder(self, folder: Path) -> None:
+        """Create ``folder`` with its parents, and fsync each entry in its parent, once per process.
+
+        An existing folder may have been created by a process that was killed before its fsync.
+        """
+        if folder in self._durable_folders or folder == self.root:
+            return
+        self._make_folder(folder.parent)
+        folder.mkdir(exist_ok=True)
+        sync_folder(folder.parent)
+        self._durable_folders.add(folder)
+
+    def _unavailable(self, error: OSError, path: Path) -> StoreError:
+        if isinstance(error, NotADirectoryError | FileExistsError):
+            return StoreError(f"{path}: a part of this name is an existing object")
+        reason = error.strerror or str(error)
+        if error.errno in _FULL:
+            return full(self.url, f"{reason} ({path})")
+        if isinstance(error, FileNotFoundError):
+            return StoreUnavailable(f"store {self.url} cannot be used: its folder does not exist any more")
+        if error.errno in (errno.EPERM, errno.ENOTSUP) and os.access(self._temporary, os.W_OK):
+            reason += " (does this file system have hard links?)"
+        return StoreUnavailable(f"store {self.url} cannot be used: {reason} ({path})")
+
+    async def list(self, prefix: str) -> list[str]:
+        # This method must be the last one, because its name hides the type ``list``.
+        return await self._in_thread(self.list_now, prefix)

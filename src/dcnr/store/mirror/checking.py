@@ -1,0 +1,189 @@
+"""Finds missing and damaged objects of a store, and repairs them from another store with the same objects."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from dcnr.errors import NotFound, ProtocolError
+from dcnr.ids import SessionId, Sha256
+from dcnr.runtime.ports import Store
+from dcnr.session import release
+from dcnr.session.log import log_prefix, manifest_key, record_key
+from dcnr.session.record import Record
+from dcnr.store.mirror import layout, markers
+from dcnr.store.mirror.logs import Log, states
+from dcnr.store.mirror.objects import copy, exists, listed, read
+
+MISSING, DAMAGED, DIFFERENT = "missing", "damaged", "different from its copy"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """``has_copy``: the other store has an undamaged copy."""
+
+    key: str
+    problem: str
+    has_copy: bool = False
+
+
+async def check(
+    store: Store, other: Store | None, *, hashes: bool = True, skip: Collection[SessionId] = ()
+) -> list[Finding]:
+    """What is wrong in a store, which may be in use. ``other``: its mirror, or the store of which it is the mirror. ``hashes``: read
+    all bytes. ``skip``: sessions that do not matter."""
+    sound: set[str] = set()
+    found = await _Walk(store, other, sound, hashes).run(skip)
+    # What was deleted on purpose meanwhile is not needed any more in a second walk.
+    again = await _Walk(store, other, sound, hashes).run(skip) if found else {}
+    return [finding for key, finding in again.items() if key in found]
+
+
+async def repair(store: Store, other: Store, findings: Sequence[Finding]) -> None:
+    """Replace what has a copy. Raises :class:`~dcnr.errors.StoreError`."""
+    for finding in findings:
+        if finding.has_copy:
+            if finding.problem == DAMAGED:
+                await store.delete(finding.key)
+            await copy(other, finding.key, store)
+
+
+class _Walk:
+    """Visits every object that the store should have. ``sound``: large objects that need not be read again."""
+
+    def __init__(self, store: Store, other: Store | None, sound: set[str], hashes: bool) -> None:
+        self._store = store
+        self._other = other
+        self._sound = sound
+        self._hashes = hashes
+        self._seen: set[str] = set()
+        self._found: dict[str, Finding] = {}
+
+    async def run(self, skip: Collection[SessionId]) -> dict[str, Finding]:
+        keys = await listed(self._store)
+        is_mirror = await exists(self._store, markers.SOURCE) and not await exists(self._store, markers.BEGUN)
+        if self._other is not None and not is_mirror:
+            deleted = layout.deleted_datasets(keys)
+            keys |= {key for key in await listed(self._other) - deleted if not key.startswith(layout.TRIMMED)}
+        releases = release.Releases()
+        for key in layout.roots(keys):
+            earlier = key
+            while (earlier := layout.before(earlier)) and earlier not in self._seen:
+                await self._object(earlier)
+            if (data := await self._object(key)) is not None and key.startswith("releases/log/"):
+                with suppress(ProtocolError):
+                    releases.take(data)
+        for id in releases.known:
+            await self._object(release.description_key(id))
+        for session, own in sorted(layout.sessions_in(keys).items()):
+            if session not in skip:
+                await self._session(session, own)
+        return self._found
+
+    def _note(self, key: str, problem: str, *, has_copy: bool) -> None:
+        self._found[key] = Finding(key=key, problem=problem, has_copy=has_copy)
+
+    async def _object(self, key: str) -> bytes | None:
+        """Check an object and those that it needs. Returns the right bytes of a small one, from either store."""
+        if key in self._seen:
+            return None
+        self._seen.add(key)
+        if key.endswith((".safetensors", ".bin")) or key.startswith(layout.EVIDENCE):
+            await self._large(key)
+            return None
+        own = await read(self._store, key)
+        copied = None if self._other is None else await read(self._other, key)
+        copied = copied if copied is not None and _readable(key, copied) else None
+        data = own if own is not None and _readable(key, own) else copied
+        if data is None or data is not own:
+            self._note(key, MISSING if own is None else DAMAGED, has_copy=data is not None)
+        elif copied not in (None, own):
+            self._note(key, DIFFERENT, has_copy=False)
+        if data is not None and layout.names_others(key):
+            for other, needed in layout.named(key, data).items():
+                if needed:
+                    await self._object(other)
+        return data
+
+    async def _large(self, key: str) -> None:
+        if key in self._sound:
+            return
+        problem = await self._problem(self._store, key)
+        shared = release.shared_key(key) if problem == MISSING else ""
+        for store in filter(None, (self._store, self._other) if shared else ()):
+            if await exists(store, shared):
+                await self._object(shared)
+                return
+        if problem:
+            self._note(key, problem, has_copy=self._other is not None and not await self._problem(self._other, key))
+        else:
+            self._sound.add(key)
+
+    async def _problem(self, store: Store, key: str) -> str:
+        try:
+            await store.size(key)
+            wanted = layout.hash_in(key) if self._hashes else None
+            return DAMAGED if wanted is not None and await store.sha256(key) != wanted else ""
+        except NotFound:
+            return MISSING
+
+    async def _session(self, id: SessionId, keys: set[str]) -> None:
+        last = max((key for key in keys if key.startswith(log_prefix(id))), default="")
+        log, manifests = Log(id), []
+        while (key := log.next_key) <= last or await exists(self._store, key):
+            if (data := await self._entry(log)) is None:
+                return  # It is unknown which checkpoints are needed.
+            manifests.append(log.take(data))
+        if log.fold.state == "deleted" or not (last or record_key(id) in keys):
+            return
+        data = await self._object(record_key(id))
+        init = None if data is None else Record.from_bytes(data).init
+        # Older manifests have the losses of their steps.
+        for manifest in dict.fromkeys(commit.manifest for commit in log.valid):
+            if manifest is not None:
+                await self._object(manifest_key(id, manifest))
+        for manifest in (None if init is None else init.manifest, *(commit.manifest for commit in log.fold.commits)):
+            for key in sorted(await self._states(id, manifest)):
+                await self._object(key)
+
+    async def _entry(self, log: Log) -> bytes | None:
+        """The next entry, from either store."""
+        key = log.next_key
+
+        def fits(data: bytes | None) -> bytes | None:
+            with suppress(ProtocolError):
+                log.fork().take(data or b"")
+                return data
+            return None
+
+        own = await read(self._store, key)
+        copied = None if self._other is None else fits(await read(self._other, key))
+        if fits(own) is None:
+            self._note(key, MISSING if own is None else DAMAGED, has_copy=copied is not None)
+            return copied
+        if copied not in (None, own):
+            self._note(key, DIFFERENT, has_copy=False)
+        return own
+
+    async def _states(self, id: SessionId, manifest: Sha256 | None) -> frozenset[str]:
+        for store in filter(None, (self._store, self._other)):
+            with suppress(NotFound, ProtocolError):
+                return await states(store, id, manifest)
+        return frozenset()
+
+
+def _readable(key: str, data: bytes) -> bool:
+    """Whether the bytes of a small object can be right."""
+    if (wanted := layout.hash_in(key)) is not None and hashlib.sha256(data).hexdigest() != wanted:
+        return False
+    try:
+        if layout.names_others(key):
+            layout.named(key, data)
+        elif wanted is None and not key.startswith(("community/members/", "community/invites/")):
+            json.loads(data)
+    except (ProtocolError, ValueError, RecursionError):
+        return False
+    return bool(data)

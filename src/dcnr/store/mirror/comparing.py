@@ -1,0 +1,51 @@
+"""What only one of two stores has: a store that was lost and found again, and its continued mirror."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from dcnr.errors import DCNRError
+from dcnr.runtime.ports import Store
+from dcnr.session import dataset, release
+from dcnr.session.lineage import Lineage
+from dcnr.session.log import record_key
+from dcnr.session.record import Record
+from dcnr.store.mirror import layout, markers
+from dcnr.store.mirror.logs import Log
+from dcnr.store.mirror.objects import listed
+
+
+async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:
+    """By what each is about: what both have of it; '' = nothing."""
+    first, second = await _contents(one), await _contents(other)
+    found = {what: (first.get(what, ""), second.get(what, "")) for what in sorted({*first, *second})}
+    return {what: both for what, both in found.items() if both[0] != both[1]}
+
+
+async def _contents(store: Store) -> dict[str, str]:
+    """Sessions are named by their first ids."""
+    lineage, found, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
+    keys = sorted(await listed(store))
+    for key in keys:
+        with suppress(DCNRError):  # `dcnr store check` reports what cannot be read.
+            if key.startswith("charter/"):
+                found[f"charter {(await store.sha256(key))[:12]}"] = f"number {int(key.rpartition('/')[2])}"
+            elif key.startswith("community/members/"):
+                found[f"member {key.rpartition('/')[2]}"] = "joined"
+            elif key.startswith("community/excluded/"):
+                found[f"exclusion {(await store.get(key)).decode(errors='replace')}"] = "decided"
+            elif key.endswith("/manifest.json"):
+                described = dataset.Manifest.from_bytes(await store.get(key))
+                found[f"dataset {described.id[:12]}"] = described.name
+            elif key.startswith("releases/log/"):
+                releases.take(await store.get(key))
+    for id in releases.known:
+        with suppress(DCNRError):
+            found[f"release {id[:12]}"] = release.Release.from_bytes(await store.get(release.description_key(id))).name
+    for session in layout.sessions_in(keys):
+        with suppress(DCNRError):
+            record, log = Record.from_bytes(await store.get(record_key(session))), Log(session)
+            await log.read(store)
+            first, name = [session, *lineage.former_ids(record)][-1], f" ({record.name})" if record.name else ""
+            found[f"session {first[:12]}{name}"] = f"{log.fold.state}, checkpoint of step {log.fold.newest().step}"
+    return found

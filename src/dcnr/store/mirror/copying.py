@@ -1,0 +1,308 @@
+"""Brings a mirror up to date, in an order that lets it be continued at any moment: an object is copied after those that it names.
+
+Nothing is deleted from a mirror merely because the store lacks it, which is also how the loss of a store begins. The store must say
+that it was deleted. Several orchestrators may copy at the same time.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import CorruptObject, NotFound, ProtocolError
+from dcnr.ids import SessionId, Sha256
+from dcnr.runtime.ports import Store
+from dcnr.session import release
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.session.log import Base, log_prefix, manifest_key, objects_prefix, record_key
+from dcnr.session.record import Record
+from dcnr.store.mirror import layout, objects
+from dcnr.store.mirror.logs import Log, states
+from dcnr.store.mirror.markers import still_a_mirror
+
+CHECKPOINTS_KEPT = 2
+"""A checkpoint is deleted from the mirror when so many newer ones are complete there."""
+_TRIMMED_KEPT = 10_000
+"""Entries of the ledger, and draws of an orchestrator, that the mirror keeps although the store has deleted them."""
+
+
+class Damaged(Exception):
+    """An object of the store is missing or damaged, so that what names it cannot be copied."""
+
+
+@dataclass(slots=True)
+class _Session:
+    """The log as the store has it, the part of it that the mirror has, and the entries between both."""
+
+    stored: Log
+    copied: Log
+    waiting: deque[bytes] = field(default_factory=deque)
+
+
+class Copier:
+    """``hold`` is called with the step of a commit that should not be dropped while it is copied, and with 0 afterwards. After an
+    exception, a new copier is needed. ``without``: prefixes that are left to another copier."""
+
+    def __init__(
+        self,
+        store: Store,
+        mirror: Store,
+        prefixes: Iterable[str],
+        hold: Callable[[SessionId, int], None],
+        *,
+        without: tuple[str, ...] = (),
+        limits: Limits = LIMITS,
+    ) -> None:
+        self._store = store
+        self._mirror = mirror
+        self._prefixes = tuple(prefixes)
+        self._without = without
+        self._limits = limits
+        self._hold = hold
+        self._listed: set[str] = set()
+        self._there: set[str] | None = None
+        self._sessions: dict[SessionId, _Session] = {}
+        self._problems: list[str] = []
+        self._releases = release.Releases()
+        self._release_entries = 0
+        self._evidence: list[tuple[str, int]] = []
+        """Id and bytes of all evidence that the mirror lists, the newest last."""
+        self._manifests: dict[tuple[SessionId, Sha256], frozenset[str]] = {}
+        """The objects that each names. Every round needs them several times."""
+        self.copied_bytes = 0
+
+    @property
+    def there(self) -> set[str]:
+        """What the mirror has."""
+        assert self._there is not None
+        return self._there
+
+    def forget(self) -> None:
+        """List the mirror again in the next round, because others may have changed it."""
+        self._there, self._manifests = None, {}
+
+    async def listed(self) -> set[str]:
+        """What the store has. Raises :class:`~dcnr.errors.StoreError`."""
+        await self._store.size(IDENTITY_KEY)
+        return await self._list(self._store)
+
+    async def _list(self, store: Store) -> set[str]:
+        return {key for key in await objects.listed(store, self._prefixes) if not key.startswith(self._without)}
+
+    async def round(self, keys: set[str]) -> list[str]:
+        """Copy what was :meth:`listed`. Returns why the copy is not complete. Raises :class:`~dcnr.errors.StoreError` and
+        :class:`~dcnr.store.mirror.markers.ContinuedElsewhere`."""
+        await still_a_mirror(self._mirror)
+        self._listed, self._problems = keys, []
+        if self._there is None:
+            self._there = await self._list(self._mirror)
+        for key in layout.roots(keys - self.there):
+            await self._try(key)
+        await self._known_releases()
+        copies = layout.sessions_in(self.there)
+        for session, own in sorted(layout.sessions_in(keys).items()):
+            try:
+                await self._session(session, own, copies.get(session, set()))
+            except (Damaged, ProtocolError, NotFound) as error:
+                self._sessions.pop(session, None)
+                self._problems.append(f"session {session[:12]}: {error}")
+        with suppress(ProtocolError, NotFound):  # Nothing is deleted unless it is known what is still needed.
+            await self._remove_deleted(keys)
+            await self._remove_evidence(keys)
+        return list(dict.fromkeys(self._problems))
+
+    # --- objects --------------------------------------------------------------------------------------------
+
+    async def _try(self, key: str) -> None:
+        """Copy an object that may have been deleted."""
+        try:
+            await self._copy(key)
+        except Damaged as error:
+            if await objects.exists(self._store, key):
+                self._problems.append(str(error))
+
+    async def _copy(self, key: str) -> None:
+        """Raises :class:`Damaged`."""
+        series = [key]
+        while (earlier := layout.before(series[-1])) and earlier not in self.there:
+            series.append(earlier)  # A list may lack new objects.
+        for each in reversed(series):
+            if not self._has(each):
+                await self._copy_one(each)
+
+    async def _copy_one(self, key: str) -> None:
+        try:
+            if layout.names_others(key):
+                for other, needed in layout.named(key, await self._store.get(key)).items():
+                    await (self._copy(other) if needed else self._try(other))
+            if layout.hash_in(key) is None:
+                await still_a_mirror(self._mirror)
+            self.copied_bytes += await objects.copy(self._store, key, self._mirror)
+            self.there.add(key)
+        except NotFound:
+            if not (shared := release.shared_key(key)) or not await objects.exists(self._store, shared):
+                raise Damaged(f"{key} is missing in the store") from None
+            await self._copy(shared)
+        except (CorruptObject, ProtocolError) as error:
+            raise Damaged(f"{key} is damaged in the store") from error
+
+    def _has(self, key: str) -> bool:
+        """The weights of a release do not replace a state that a session has itself: that release may be deleted."""
+        return key in self.there or (key not in self._listed and release.shared_key(key) in self.there)
+
+    async def _delete(self, keys: Collection[str]) -> None:
+        for key in sorted(keys):
+            await still_a_mirror(self._mirror)
+            await self._mirror.delete(key)
+            self.there.discard(key)
+
+    # --- sessions -------------------------------------------------------------------------------------------
+
+    async def _session(self, id: SessionId, stored: set[str], copied: set[str]) -> None:
+        """``stored`` and ``copied``: its keys in the store and in the mirror. Raises :class:`Damaged`."""
+        logged = {key for key in stored if key.startswith(log_prefix(id)) or key == record_key(id)}
+        running = id in self._sessions and self._sessions[id].stored.fold.state == "running"
+        if not running and (not logged or logged <= copied <= stored):
+            self._sessions.pop(id, None)
+            return
+        session = self._sessions.setdefault(id, _Session(Log(id), Log(id)))
+        session.waiting += await session.stored.read(self._store)
+        if session.stored.next_key in copied:
+            raise Damaged(f"{session.stored.next_key} is missing in the store")
+        if session.stored.fold.state == "deleted":
+            await self._entries(session, session.stored.fold.last)
+            await self._delete([key for key in copied if not key.startswith(log_prefix(id))])
+            return
+        await self._copy(record_key(id))
+        init = Record.from_bytes(await self._mirror.get(record_key(id))).init
+        initial = None if init is None else init.manifest
+        await self._checkpoint(id, initial)
+        last = session.stored.fold.last
+        # The newest comes first: a slow mirror may not get the others before they are dropped.
+        lacks = [(commit, await self._commit(id, commit)) for commit in reversed(session.stored.fold.commits)]
+        if any(reason for _, reason in lacks):
+            session.waiting += await session.stored.read(self._store)
+        for number, (commit, reason) in enumerate(lacks):
+            if reason and commit in session.stored.fold.commits:
+                self._problems.append(f"session {id[:12]}: {reason}")
+            elif reason and number == 0:
+                self._problems.append(f"session {id[:12]}: a checkpoint was dropped before it was copied")
+        await self._entries(session, last)
+        await self._prune(session, initial)
+
+    async def _commit(self, id: SessionId, commit: Base) -> str:
+        """Copy a commit. Returns why that was not possible."""
+        try:
+            if await self._complete(id, commit) is None:
+                self._hold(id, commit.step)
+                try:
+                    await self._checkpoint(id, commit.manifest)
+                finally:
+                    self._hold(id, 0)
+        except Damaged as error:
+            return str(error)
+        return ""
+
+    async def _checkpoint(self, id: SessionId, manifest: Sha256 | None) -> None:
+        """Raises :class:`Damaged`."""
+        if manifest is not None:
+            await self._copy(manifest_key(id, manifest))
+            for key in sorted(await self._states(id, manifest)):
+                await self._copy(key)
+
+    async def _states(self, id: SessionId, manifest: Sha256) -> frozenset[str]:
+        if (id, manifest) not in self._manifests:
+            self._manifests[id, manifest] = await states(self._mirror, id, manifest)
+        return self._manifests[id, manifest]
+
+    async def _complete(self, id: SessionId, commit: Base) -> frozenset[str] | None:
+        """The objects of a commit, if the mirror has all of them."""
+        if commit.manifest is None or manifest_key(id, commit.manifest) not in self.there:
+            return None
+        keys = await self._states(id, commit.manifest)
+        return keys if all(map(self._has, keys)) else None
+
+    async def _entries(self, session: _Session, last: int) -> None:
+        """Copy entries up to ``last``, or up to a commit that is neither complete in the mirror nor dropped."""
+        id, now = session.stored.session, session.stored.fold
+        needed = {} if now.state == "deleted" else {commit.manifest: commit for commit in now.commits}
+        while session.copied.fold.last < last:
+            key, data, after = session.copied.next_key, session.waiting[0], session.copied.fork()
+            manifest = after.take(data)
+            if key not in self.there:
+                if manifest in needed and await self._complete(id, needed[manifest]) is None:
+                    return
+                if manifest is not None:  # It has the losses of its steps.
+                    await self._try(manifest_key(id, manifest))
+                await still_a_mirror(self._mirror)
+                await objects.first(self._mirror, key, data)
+                self.there.add(key)
+                self.copied_bytes += len(data)
+            elif after.next_key not in self.there and await self._mirror.get(key) != data:
+                raise Damaged(f"{key} is different from its copy")  # The store has lost entries, and went on.
+            session.copied = after
+            session.waiting.popleft()
+
+    async def _prune(self, session: _Session, initial: Sha256 | None) -> None:
+        """Delete the objects of dropped commits, if newer ones are complete."""
+        id = session.stored.session
+        unused = {key for key in self.there if key.startswith(objects_prefix(id))}
+        used = (initial, *(c.manifest for log in (session.stored, session.copied) for c in log.fold.commits))
+        for manifest in dict.fromkeys(used):
+            if manifest is not None and manifest_key(id, manifest) in self.there:
+                unused -= await self._states(id, manifest)
+        complete = 0
+        for commit in reversed(session.copied.valid):
+            if not unused or complete == CHECKPOINTS_KEPT:
+                break
+            if (keys := await self._complete(id, commit)) is not None:
+                unused -= keys
+                complete += 1
+        await self._delete(unused)
+
+    # --- releases, and other things that were deleted -------------------------------------------------------
+
+    async def _known_releases(self) -> None:
+        """Copy those that were damaged in the store when their entries were copied."""
+        while (entry := release.entry_key(self._release_entries + 1)) in self.there:
+            self._releases.take(await self._mirror.get(entry))
+            self._release_entries += 1
+        for id in self._releases.known:
+            await self._try(release.description_key(id))
+
+    async def _remove_deleted(self, keys: set[str]) -> None:
+        """Datasets, releases, and old entries of the ledger and of the draws."""
+        noted = layout.deleted_datasets(keys)
+        gone = [key for key in sorted(noted & self.there - keys) if not await objects.exists(self._store, key)]
+        gone += self.there.intersection(map(release.description_key, self._releases.deleted))
+        if gone:
+            parts = await self._named(gone)
+            await self._delete(gone)
+            parts -= await self._named(key for key in self.there if layout.hash_in(key) and layout.names_others(key))
+            await self._delete([key for key in parts if not key.endswith(".json")])  # Tokenizers and models stay.
+        series: dict[str, list[str]] = {}
+        for key in sorted(key for key in self.there if key.startswith(layout.SERIES)):
+            series.setdefault(key.rpartition("/")[0], []).append(key)
+        await self._delete([key for each in series.values() for key in each[:-_TRIMMED_KEPT] if key not in keys])
+
+    async def _remove_evidence(self, keys: set[str]) -> None:
+        """That which the store lacks, if the newer evidence explains it (:mod:`dcnr.orchestrator.audit.evidence`)."""
+        while (entry := f"{layout.EVIDENCE}{len(self._evidence) + 1:020d}") in self.there:
+            try:
+                id, size_bytes = json.loads(await self._mirror.get(entry))
+                self._evidence.append((str(id), int(size_bytes)))
+            except (ValueError, TypeError):
+                self._evidence.append(("", 0))
+        old, total = set(), 0
+        for count, (id, size_bytes) in enumerate(reversed(self._evidence), 1):
+            total += size_bytes
+            if count > self._limits.evidence_most or total > self._limits.evidence_bytes:
+                old.add(f"{layout.EVIDENCE}{id}")
+        await self._delete([key for key in self.there - keys if key.rpartition("/")[0] in old])
+
+    async def _named(self, keys: Iterable[str]) -> set[str]:
+        return {other for key in sorted(keys) for other in layout.named(key, await self._mirror.get(key))}

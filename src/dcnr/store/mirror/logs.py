@@ -1,0 +1,57 @@
+"""The log of a session, as far as it matters for copies: which checkpoints it names, and which of them may still be used."""
+
+from __future__ import annotations
+
+import copy
+
+from dcnr.ids import SessionId, Sha256
+from dcnr.runtime.ports import Store
+from dcnr.session.checkpoint import Manifest
+from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, log_key, manifest_key, object_key
+from dcnr.store.mirror.objects import read
+
+
+class Log:
+    """See the module's docstring."""
+
+    def __init__(self, session: SessionId) -> None:
+        self.session = session
+        self.fold = Fold()
+        self.valid: tuple[Base, ...] = ()
+        """All commits that were not invalidated, the oldest first. Unlike those of :attr:`fold`, they may have been dropped."""
+
+    @property
+    def next_key(self) -> str:
+        return log_key(self.session, self.fold.last + 1)
+
+    def fork(self) -> Log:
+        """A copy, which takes entries by itself."""
+        return copy.copy(self)
+
+    def take(self, data: bytes) -> Sha256 | None:
+        """Add the next entry. Returns the manifest that it names. Raises :class:`~dcnr.errors.ProtocolError`, and then changes nothing."""
+        entry, before = Entry.from_bytes(data), self.fold
+        self.fold = fold(before, entry)
+        if entry.kind is Kind.COMMIT:
+            self.valid += self.fold.commits[-1:]
+            return self.valid[-1].manifest
+        if entry.kind is Kind.INVALIDATE:
+            last = entry.body.get("after", float("inf"))
+            self.valid = tuple(c for c in self.valid if c.step <= last and c.step != entry.body.get("step"))
+        return self.fold.base.manifest if entry.kind in PLACING else None
+
+    async def read(self, store: Store) -> list[bytes]:
+        """Add the entries up to the first missing one, and return them. Raises :class:`~dcnr.errors.ProtocolError`."""
+        found = []
+        while (data := await read(store, self.next_key)) is not None:
+            self.take(data)
+            found.append(data)
+        return found
+
+
+async def states(store: Store, session: SessionId, manifest: Sha256 | None) -> frozenset[str]:
+    """The keys of the objects of a checkpoint. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
+    if manifest is None:
+        return frozenset()
+    found = Manifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)
+    return frozenset(object_key(session, state.sha256) for state in found.states.values())

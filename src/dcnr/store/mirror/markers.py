@@ -1,0 +1,111 @@
+"""What a store and its mirror know of each other. These objects are never copied.
+
+::
+
+    lineage/mirrors/<20 digits>    in a store: the URL of its mirror; the newest counts, and an empty one means none
+    lineage/superseded.json        in a store: it was continued elsewhere
+    lineage/source.json            in a mirror: the URL of its store, and the ids of that and of the stores before it
+    lineage/copied                 in a mirror: a hint with the time at which it was last complete
+    lineage/begun.json             in a mirror: it is being continued, or was, so its store must not be written
+    lineage/closing/<session>      in a continued mirror: the entry with which a session continues
+    lineage/continued.json         in a continued mirror: it is a store, in which these sessions have new ids
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from dcnr.errors import CorruptObject, Refused, UsageError
+from dcnr.model.graph import json_bytes
+from dcnr.runtime.ports import Store
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.store.mirror.layout import LASTING
+from dcnr.store.mirror.objects import exists, first, listed, read
+
+SOURCE = "lineage/source.json"
+COPIED = "lineage/copied"
+BEGUN = "lineage/begun.json"
+CONTINUED = "lineage/continued.json"
+
+
+class ContinuedElsewhere(Refused):
+    """The mirror of a store has become a store itself."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """The store that a mirror copies. ``stores``: as in :class:`~dcnr.session.lineage.Lineage`."""
+
+    url: str
+    stores: tuple[str, ...]
+
+
+async def source_of(mirror: Store) -> Source | None:
+    """``None`` = it has never been a mirror. Raises :class:`CorruptObject`."""
+    data = await read(mirror, SOURCE)
+    try:
+        value = None if data is None else json.loads(data)
+        return value and Source(url=str(value["url"]), stores=tuple(map(str, value["stores"])))
+    except (ValueError, TypeError, KeyError) as error:
+        raise CorruptObject(f"{mirror.url}/{SOURCE} is damaged: {error}") from error
+
+
+async def stores_of(store: Store) -> tuple[str, ...]:
+    """The ids of the stores before this one, and its own."""
+    source = await source_of(store)
+    return *(source.stores if source else ()), str(json.loads(await store.get(IDENTITY_KEY))["id"])
+
+
+async def _mirrors(store: Store) -> list[str]:
+    found: list[str] = []
+    while (data := await read(store, _mirror_key(len(found) + 1))) is not None:
+        found.append(data.decode(errors="replace"))
+    return found
+
+
+def _mirror_key(number: int) -> str:
+    return f"lineage/mirrors/{number:020d}"
+
+
+async def mirror_of(store: Store) -> str:
+    """The URL that the store keeps; '' = it has no mirror."""
+    return "".join((await _mirrors(store))[-1:])
+
+
+async def remember(store: Store, url: str) -> None:
+    """Let the store keep the URL of its mirror."""
+    while "".join((known := await _mirrors(store))[-1:]) != url:
+        await first(store, _mirror_key(len(known) + 1), url.encode())
+
+
+async def is_copy(mirror: Store, stores: tuple[str, ...]) -> bool:
+    """Whether it is the mirror of the store with these ids. Raises :class:`ContinuedElsewhere` if it was."""
+    source = await source_of(mirror)
+    if source is None or source.stores != stores:
+        return False
+    await still_a_mirror(mirror)
+    return True
+
+
+async def still_a_mirror(mirror: Store) -> None:
+    """Raises :class:`ContinuedElsewhere`."""
+    if await exists(mirror, BEGUN):
+        raise ContinuedElsewhere(f"{mirror.url} was continued as a store")
+
+
+async def claim(mirror: Store, source: Source) -> None:
+    """Make an empty store a mirror, unless it is that one already. Raises :class:`UsageError` and :class:`ContinuedElsewhere`."""
+    if (await stores_of(mirror))[-1] == source.stores[-1]:
+        raise UsageError(f"--mirror {mirror.url} is the store itself, or a backup of it: give an empty place")
+    if await source_of(mirror) is None:
+        used = await listed(mirror, (*LASTING, "lineage/"))
+        # Another orchestrator of the same store may have been faster.
+        if used and await source_of(mirror) is None:
+            raise UsageError(f"--mirror {mirror.url} is a store with contents of its own: give an empty place")
+        await first(mirror, SOURCE, json_bytes({"url": source.url, "stores": list(source.stores)}))
+    if not await is_copy(mirror, source.stores):
+        raise UsageError(
+            f"--mirror {mirror.url} has the copy of another store. If that one is lost, continue it with --store {mirror.url} "
+            "and a new mirror. Otherwise give an empty place"
+        )

@@ -1,0 +1,203 @@
+"""Keeps a mirror up to date beside an orchestrator, which never waits for it, and knows how far it is behind."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from dcnr.config import Limits
+from dcnr.errors import DCNRError, StoreUnavailable
+from dcnr.ids import SessionId
+from dcnr.machine import CommitCopied, Event, StoreContinued
+from dcnr.protocol.messages import MirrorState
+from dcnr.runtime.ports import Store
+from dcnr.store.mirror import layout, markers
+from dcnr.store.mirror.copying import Copier
+
+Open = Callable[[str, bool], Awaitable[Store]]
+"""Opens the store of a URL, and creates it if that is asked for."""
+
+_LISTING_SHARE = 0.005
+"""Share of the time in which a large store is listed."""
+_PAUSE_MOST_S = 30.0
+_RELIST_S = 300.0
+_HINT_S = 60.0
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Lane:
+    """A part of the store that is copied by itself: an exclusion does not wait for a checkpoint, or for evidence, which is as large."""
+
+    prefixes: tuple[str, ...]
+    without: tuple[str, ...] = ()
+    asked: asyncio.Event = field(default_factory=asyncio.Event)
+    complete_at: float | None = None
+    """The mirror has everything that the store had at this time."""
+    problem: str = ""
+    copied_bytes: int = 0
+
+
+class Mirror:
+    """``source``: of ``store``. ``post`` gets events for the orchestrator. ``unix_s``: the wall clock, for people. ``tell``
+    gets a warning when the copying stops, and when it goes on."""
+
+    def __init__(
+        self,
+        *,
+        store: Store,
+        source: markers.Source,
+        url: str,
+        open: Open,
+        limits: Limits,
+        post: Callable[[Event], None],
+        unix_s: Callable[[], float],
+        tell: Callable[[str], None],
+    ) -> None:
+        self.url = url
+        self._store = store
+        self._source = source
+        self._open = open
+        self._limits = limits
+        self._post = post
+        self._unix_s = unix_s
+        self._tell = tell
+        self._community = _Lane(prefixes=layout.COMMUNITY, without=(layout.EVIDENCE,))
+        self._work = _Lane(prefixes=(*layout.WORK, layout.EVIDENCE))
+        self._changed = asyncio.Event()
+        self._create = False
+        self._stopped: set[_Lane] = set()
+        """Those whose last round could not use the mirror."""
+        self._opening: asyncio.Task[Store] | None = None
+        self._hinted = -_HINT_S, -1
+        """When the mirror was last told that it is complete, and how much had been copied by then."""
+
+    async def reach(self, *, create: bool) -> None:
+        """Wait for the mirror for a short time. Raises :class:`UsageError` if the place cannot be the mirror, and
+        :class:`~dcnr.store.mirror.markers.ContinuedElsewhere`."""
+        self._create = create
+        try:
+            async with asyncio.timeout(self._limits.store_open_s):
+                await self._opened()
+        except TimeoutError:
+            self._stop(self._work, f"{self.url} does not answer")
+        except StoreUnavailable as error:
+            self._stop(self._work, str(error))
+
+    def _stop(self, lane: _Lane, reason: str) -> None:
+        if not self._stopped:
+            self._tell(f"the mirror gets nothing for now: {reason}")
+        self._stopped.add(lane)
+
+    def _go_on(self, lane: _Lane) -> None:
+        if self._stopped == {lane}:
+            self._tell("the mirror gets copies again")
+        self._stopped.discard(lane)
+
+    async def _opened(self) -> Store:
+        """One attempt at a time: that at a hanging file system never ends."""
+        if self._opening is None or self._opening.done():
+            self._opening = asyncio.create_task(self._claimed())
+            self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())
+        return await asyncio.shield(self._opening)
+
+    async def _claimed(self) -> Store:
+        mirror = await self._open(self.url, self._create)
+        if self._create:
+            await markers.claim(mirror, self._source)
+        elif not await markers.is_copy(mirror, self._source.stores):
+            raise StoreUnavailable(f"{self.url} is not the mirror of this store any more: name one with --mirror")
+        self._create = False  # A folder that is missing later may be on a disk that is not mounted.
+        return mirror
+
+    async def run(self) -> None:
+        """Copy until this is cancelled, or the mirror was continued."""
+        lanes = [asyncio.create_task(self._copy(lane)) for lane in (self._community, self._work)]
+        try:
+            await asyncio.gather(*lanes)
+        except markers.ContinuedElsewhere:
+            self._post(StoreContinued())
+        finally:
+            for task in (*lanes, self._opening):
+                if task is not None:
+                    task.cancel()
+
+    async def _copy(self, lane: _Lane) -> None:
+        while True:
+            try:
+                await self._rounds(lane, await self._opened())
+            except markers.ContinuedElsewhere:
+                raise
+            except DCNRError as error:
+                self._stop(lane, str(error))
+                self._ended(lane, str(error))
+            await self._pause(lane, self._limits.mirror_interval_s)
+
+    async def _rounds(self, lane: _Lane, mirror: Store) -> None:
+        now = asyncio.get_running_loop().time
+        copier = Copier(self._store, mirror, lane.prefixes, self._hold, without=lane.without, limits=self._limits)
+        listed_at, before, listing_s = now(), lane.copied_bytes, 0.0
+        while True:
+            lane.asked.clear()
+            began = now()
+            if began > listed_at + _RELIST_S:
+                copier.forget()
+                listed_at = began
+            keys = await copier.listed()
+            earlier_s, listing_s = listing_s, now() - began
+            # One slow listing only shows that the machine was busy.
+            pause_s = min(min(earlier_s, listing_s) / _LISTING_SHARE, _PAUSE_MOST_S)
+            problems = await copier.round(keys)
+            lane.copied_bytes = before + copier.copied_bytes
+            if not problems:
+                lane.complete_at = began
+            self._ended(lane, "".join(problems[:1]))
+            await self._hint(mirror)
+            self._go_on(lane)
+            await self._pause(lane, max(pause_s, self._limits.mirror_interval_s))
+
+    def _hold(self, session: SessionId, step: int) -> None:
+        self._post(CommitCopied(session=session, step=step))
+
+    def _ended(self, lane: _Lane, problem: str) -> None:
+        lane.problem = problem
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def _pause(self, lane: _Lane, seconds: float) -> None:
+        """Until somebody asks, but not so short that questions keep the store busy."""
+        least_s = self._limits.mirror_interval_s / 10
+        await asyncio.sleep(least_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds - least_s):
+                await lane.asked.wait()
+        lane.asked.clear()
+
+    async def _hint(self, mirror: Store) -> None:
+        """Whoever continues the mirror wants to know how old it is."""
+        now, state = asyncio.get_running_loop().time(), self.state()
+        if state.behind_s >= 0 and (now > self._hinted[0] + _HINT_S or state.copied_bytes != self._hinted[1]):
+            self._hinted = now, state.copied_bytes
+            await mirror.put_hint(markers.COPIED, str(int(self._unix_s() - state.behind_s)).encode())
+
+    def state(self, lanes: tuple[_Lane, ...] = ()) -> MirrorState:
+        lanes = lanes or (self._community, self._work)
+        times = [lane.complete_at for lane in lanes if lane.complete_at is not None]
+        return MirrorState(
+            url=self.url,
+            behind_s=asyncio.get_running_loop().time() - min(times) if len(times) == len(lanes) else -1.0,
+            problem=next((lane.problem for lane in lanes if lane.problem), ""),
+            copied_bytes=sum(lane.copied_bytes for lane in lanes),
+        )
+
+    async def caught_up(self, part: str) -> MirrorState:
+        """Wait for a short time until the mirror has all that the store has now of ``community`` or ``work``. Then it is 0 s behind."""
+        lane, asked_at = self._community if part == "community" else self._work, asyncio.get_running_loop().time()
+        lane.asked.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.mirror_wait_s):
+                while lane.complete_at is None or lane.complete_at < asked_at:
+                    await self._changed.wait()
+                return MirrorState(url=self.url, behind_s=0.0, problem="", copied_bytes=lane.copied_bytes)
+        return self.state((lane,))

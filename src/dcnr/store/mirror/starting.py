@@ -1,0 +1,73 @@
+"""What an orchestrator does about mirrors before it writes to its store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from dcnr.config import Limits
+from dcnr.errors import Refused, StoreError
+from dcnr.ids import PeerId
+from dcnr.machine import Event
+from dcnr.runtime.ports import Store
+from dcnr.session.lineage import SUPERSEDED, Lineage, refusal
+from dcnr.store.mirror import markers
+from dcnr.store.mirror.continuing import lineage_of
+from dcnr.store.mirror.mirror import Mirror, Open
+from dcnr.store.mirror.objects import exists, first
+
+
+async def refuse_if_continued(store: Store, open: Open, limits: Limits) -> bool:
+    """Raises :class:`Refused` if the store was continued from its mirror. Returns whether it is sure that it was not."""
+    url, stores = await markers.mirror_of(store), await markers.stores_of(store)
+    if await exists(store, SUPERSEDED):
+        raise Refused(refusal(store.url, url))
+    if not url:
+        return True
+    try:
+        with suppress(StoreError, TimeoutError):
+            async with asyncio.timeout(limits.store_open_s):
+                return await markers.is_copy(await open(url, False), stores)
+    except markers.ContinuedElsewhere:
+        raise await _superseded(store, url) from None
+    return False
+
+
+async def _superseded(store: Store, url: str) -> Refused:
+    with suppress(StoreError):
+        await first(store, SUPERSEDED, b"{}")
+    return Refused(refusal(store.url, url))
+
+
+async def begin(
+    store: Store,
+    wanted: str | None,
+    *,
+    sure: bool,
+    peer: PeerId,
+    open: Open,
+    limits: Limits,
+    post: Callable[[Event], None],
+    unix_s: Callable[[], float],
+    tell: Callable[[str], None],
+) -> tuple[Lineage, Mirror | None]:
+    """Continue the store if it is a mirror, and prepare its own mirror. ``wanted``: a URL, '' = none, ``None`` = the one that the store
+    keeps. ``sure``: from :func:`refuse_if_continued`. ``tell`` gets what people should know. Raises what :meth:`Mirror.reach` does."""
+    known = await markers.mirror_of(store)
+    url, mirror = known if wanted is None else wanted, None
+    if url:
+        source = markers.Source(url=store.url, stores=await markers.stores_of(store))
+        mirror = Mirror(
+            store=store, source=source, url=url, open=open, limits=limits, post=post, unix_s=unix_s, tell=tell
+        )
+        try:
+            await mirror.reach(create=wanted is not None)
+        except markers.ContinuedElsewhere:
+            raise await _superseded(store, url) from None
+    lineage = await lineage_of(store, peer, tell)
+    if lineage.continued and wanted is None and not url:
+        tell("this store was a mirror, and has none itself: give one with --mirror")
+    await markers.remember(store, url)
+    return replace(lineage, mirror=url or known, unsure=not sure), mirror

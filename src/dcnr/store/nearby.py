@@ -1,0 +1,115 @@
+"""Lets a PNode use the folder of its network's store directly, because both are on one machine.
+
+States then do not pass through an orchestrator, which would receive, hash and write each of them. The orchestrator still reads a
+checkpoint back before it counts. If the folder does not take or have an object, the data service is asked, which tells users
+what is wrong with the store and replaces damaged objects.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import os
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+
+from dcnr.config import Limits
+from dcnr.errors import AlreadyExists, DCNRError, UsageError
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import TensorRef
+from dcnr.protocol.messages import RowsRef
+from dcnr.runtime.ports import Content, ObjectTransfer
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.session.log import object_key, record_key
+from dcnr.session.release import weights_key
+from dcnr.store.folder import FolderStore
+from dcnr.store.opening import folder_of
+
+logger = logging.getLogger(__name__)
+_WRITES = 4
+"""Objects that are written at the same time."""
+
+
+def open_nearby(url: str) -> FolderStore:
+    """The store that an orchestrator has created in a folder. Raises :class:`UsageError`, and the errors of :class:`FolderStore`."""
+    if "://" in url and not url.startswith("file://"):
+        raise UsageError(
+            f"--store {url}: a PNode can only use a folder on its machine; leave --store out, and states pass through the orchestrator"
+        )
+    folder = folder_of(url)
+    if not (folder / IDENTITY_KEY).is_file():
+        raise UsageError(f"--store {url}: there is no store in this folder; give the one that the orchestrator uses")
+    return FolderStore(folder)
+
+
+class NearbyTransfer:
+    """Implements :class:`~dcnr.runtime.ports.ObjectTransfer`."""
+
+    def __init__(self, service: ObjectTransfer, store: FolderStore, limits: Limits) -> None:
+        self._service = service
+        self._store = store
+        self._limits = limits
+        self._writing = asyncio.Semaphore(_WRITES)
+        self._told: set[str] = set()
+        """Obstacles that were logged."""
+
+    async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
+        return await self._service.rows(peer, ref)
+
+    async def get_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
+    ) -> bytes:
+        if not address:
+            for key in (object_key(session, sha256), weights_key(sha256)):
+                with suppress(DCNRError):
+                    data = await self._store.get(key)
+                    if (await asyncio.to_thread(hashlib.sha256, data)).hexdigest() == sha256:
+                        return data
+        return await self._service.get_object(peer, session, sha256, token, address)
+
+    async def put_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
+    ) -> None:
+        if address or not await self._put(session, sha256, data):
+            await self._service.put_object(peer, session, sha256, token, data, address)
+
+    async def _put(self, session: SessionId, sha256: Sha256, data: Content) -> bool:
+        """Whether the object is in the store, with the right bytes."""
+        key = object_key(session, sha256)
+        async with self._writing:
+            if obstacle := await asyncio.to_thread(self._obstacle, session):
+                if obstacle not in self._told:
+                    self._told.add(obstacle)
+                    logger.warning("states pass through the orchestrator instead of %s, %s", self._store.root, obstacle)
+                return False
+            try:
+                async with aclosing(self._pieces(data)) as pieces:
+                    await self._store.create_from(key, pieces, sha256)
+            except AlreadyExists:
+                return await self._has(key, sha256)
+            except DCNRError:
+                return False
+        return True
+
+    def _obstacle(self, session: SessionId) -> str:
+        """Why the session's states must not be written here; '' = they may be. Another user than that of the orchestrator could create
+        folders into which the orchestrator cannot write."""
+        try:
+            owner = (self._store.root / record_key(session)).stat().st_uid
+        except OSError:
+            return "which is not the store of their session"
+        own = sys.platform == "win32" or owner == os.geteuid()
+        return "" if own else "because the orchestrator belongs to another user"
+
+    async def _has(self, key: str, sha256: Sha256) -> bool:
+        try:
+            return await self._store.sha256(key) == sha256
+        except DCNRError:
+            return False
+
+    async def _pieces(self, data: Content) -> AsyncGenerator[bytes, None]:
+        size = self._limits.chunk_bytes
+        for start in range(0, len(data), size):
+            yield await asyncio.to_thread(data.__getitem__, slice(start, start + size))

@@ -1,0 +1,192 @@
+"""Opens and tests the store of a ``--store`` URL."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import secrets
+import tempfile
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import (
+    AlreadyExists,
+    CorruptObject,
+    NotFound,
+    NotInThisVersion,
+    StoreError,
+    StoreUnavailable,
+    UsageError,
+)
+from dcnr.model.graph import json_bytes
+from dcnr.runtime.ports import Store
+from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.store.folder import FolderStore
+from dcnr.store.names import checked
+from dcnr.store.probe import probe
+
+_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
+_PREFIX_CHARACTERS = 200
+_OTHER_THREADS = ThreadPoolExecutor(8, "other-store")
+"""For the folder of a mirror: if its file system hangs, the store keeps its threads."""
+
+
+async def open_store(url: str, environment: Mapping[str, str], limits: Limits = LIMITS) -> Store:
+    """Open the store at a path, ``file:///folder`` or ``s3://bucket/prefix``, and create it if it is new.
+
+    ``environment`` has the ``AWS_*`` variables with the address of the S3 server. obstore reads the keys from the
+    process's environment. Raises :class:`NotInThisVersion` for other kinds of stores, :class:`StoreError` for an invalid
+    URL, :class:`StoreUnavailable` with name and reason if the store cannot be used or fails the test, and
+    :class:`CorruptObject` for a damaged ``store.json``.
+    """
+    if urlsplit(url).scheme == "s3" and "://" in url:
+        # A program that is being started should soon report a missing store.
+        soon = replace(limits, store_give_up_s=limits.store_open_s, store_request_timeout_s=limits.store_open_s)
+        await _prove(_bucket(url, environment, soon))
+        return _bucket(url, environment, limits)
+    store = await asyncio.to_thread(FolderStore, folder_of(url))
+    await _prove(store)
+    return store
+
+
+async def open_other(environment: Mapping[str, str], url: str, create: bool) -> Store:
+    """Like :func:`open_store`. Without ``create``, a place without a store raises :class:`StoreUnavailable`."""
+    missing = StoreUnavailable(f"there is no store at {url}")
+    if url.startswith("s3://"):
+        soon = replace(LIMITS, store_give_up_s=LIMITS.store_open_s, store_request_timeout_s=LIMITS.store_open_s)
+        if not create and await _is_new(_bucket(url, environment, soon)):
+            raise missing
+        return await open_store(url, environment)
+    root, loop = folder_of(url), asyncio.get_running_loop()
+    if not create and not await loop.run_in_executor(_OTHER_THREADS, os.path.exists, root / IDENTITY_KEY):
+        raise missing
+    store = await loop.run_in_executor(_OTHER_THREADS, FolderStore, root, _OTHER_THREADS)
+    await _prove(store)
+    return store
+
+
+def mirror_url(given: str, store: str) -> str:
+    """The URL of ``--mirror``, which means the same in any working folder; '' for ``none``. Raises :class:`UsageError`."""
+    if given.lower() == "none":
+        return ""
+    if re.match(r"(?!s3:|file:)[\w.@-]+:(?!//)", given):  # As for scp. It would be a folder on this machine.
+        raise UsageError(f"--mirror {given}: mount the folder of the other machine here, and give its path")
+    try:
+        url, own = (f"{_absolute(each).rstrip('/')}/" for each in (given, store))
+    except (StoreError, NotInThisVersion) as error:
+        raise UsageError(str(error).replace("--store", "--mirror")) from error
+    if not given or url.startswith(own) or own.startswith(url):
+        raise UsageError(f"--mirror {given}: expected a place apart from the store, {store}, or none")
+    if not url.startswith("s3://") and os.path.isfile(folder_of(given)):
+        raise UsageError(f"--mirror {given} is a file: give an empty folder")
+    return url.rstrip("/")
+
+
+def _absolute(url: str) -> str:
+    return _bucket(url, {}, LIMITS).url if url.startswith("s3://") else Path(os.path.normpath(folder_of(url))).as_uri()
+
+
+async def examine_store(url: str, environment: Mapping[str, str]) -> tuple[str, str]:
+    """Test a store like :func:`open_store`, but create none. Returns its URL, and what :func:`open_store` would create.
+
+    Also raises :class:`StoreError` if the parent of a missing folder is missing, which :func:`open_store` would create.
+    """
+    if urlsplit(url).scheme == "s3" and "://" in url:
+        soon = replace(LIMITS, store_give_up_s=LIMITS.store_open_s, store_request_timeout_s=LIMITS.store_open_s)
+        bucket = _bucket(url, environment, soon)
+        return bucket.url, "a store there" if await _is_new(bucket) else ""
+    root = folder_of(url)
+    exists = root.exists()
+    if (root / IDENTITY_KEY).exists() or (exists and not root.is_dir()):
+        return (await open_store(url, environment, LIMITS)).url, ""
+    place = root if exists else root.parent
+    if not place.is_dir():
+        raise StoreError(f"store {root.as_uri()} cannot be created: the folder {place} does not exist")
+    try:
+        # The properties of a store are those of its file system.
+        with tempfile.TemporaryDirectory(prefix=".dcnr-", dir=place) as folder:
+            store = FolderStore(Path(folder))
+            store.url = root.as_uri()  # For messages.
+            await probe(store)
+    except OSError as error:
+        raise StoreUnavailable(
+            f"store {root.as_uri()} cannot be created: {error.strerror or error} ({place})"
+        ) from error
+    return root.as_uri(), "a store in this folder" if exists else "this folder"
+
+
+async def _prove(store: Store) -> None:
+    """Check that the store can be used and has the right format. A new store gets its identity."""
+    if await _is_new(store):
+        with suppress(AlreadyExists):
+            await store.create(IDENTITY_KEY, json_bytes({"format": 1, "id": secrets.token_hex(16)}))
+
+
+async def _is_new(store: Store) -> bool:
+    """Check that the store can be used and has the right format, if it has an identity."""
+    try:
+        _check(store, await store.get(IDENTITY_KEY))
+        new = False
+    except NotFound:
+        new = True
+    await probe(store)
+    return new
+
+
+def _check(store: Store, data: bytes) -> None:
+    try:
+        identity = json.loads(data)
+        form = identity["format"]
+        str(identity["id"])
+    except (ValueError, TypeError, KeyError) as error:
+        raise CorruptObject(f"{store.url}/{IDENTITY_KEY} is damaged: {error}") from error
+    if form != 1:
+        raise StoreUnavailable(f"{store.url} has storage format {form}; this version reads format 1")
+
+
+def folder_of(url: str) -> Path:
+    """The folder of a path or ``file:///folder``. Raises :class:`NotInThisVersion` and :class:`StoreError`."""
+    if "://" not in url:
+        if re.match(r"(s3|file):", url):
+            raise StoreError(
+                f"--store {url}: expected two slashes after the colon, as in s3://bucket/prefix or file:///folder"
+            )
+        return Path(url).expanduser().absolute()
+    parts = urlsplit(url)
+    if parts.scheme != "file":
+        raise NotInThisVersion(
+            f"--store {url}: not supported in this version; give a folder, file:///folder or s3://bucket/prefix"
+        )
+    if parts.netloc not in ("", "localhost"):
+        raise StoreError(f"--store {url}: a file URL has three slashes: file:///folder")
+    return Path(unquote(parts.path))
+
+
+def _bucket(url: str, environment: Mapping[str, str], limits: Limits) -> Store:
+    # Load obstore (20 MB) only when needed, because most orchestrators use a folder.
+    from dcnr.store.s3 import S3Store
+
+    parts = urlsplit(url)
+    prefix = parts.path.strip("/")
+    if not _BUCKET.fullmatch(parts.netloc) or parts.query or parts.fragment:
+        raise StoreError(
+            f"--store {url}: expected s3://bucket/prefix, with a bucket of 3 to 63 small letters and digits"
+        )
+    if prefix and len(checked(prefix)) > _PREFIX_CHARACTERS:
+        raise StoreError(
+            f"--store {url}: the prefix has {len(prefix)} characters, at most {_PREFIX_CHARACTERS} are allowed"
+        )
+    endpoint = next((environment[name] for name in _ENDPOINTS if environment.get(name)), None)
+    if endpoint is not None:
+        where = urlsplit(endpoint)
+        if where.scheme not in ("http", "https") or not where.hostname:
+            raise StoreError(f"the S3 endpoint must be http://host:port or https://host, found {endpoint!r}")
+    return S3Store(parts.netloc, prefix or None, endpoint, limits)

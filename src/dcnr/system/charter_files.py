@@ -1,0 +1,130 @@
+"""Signed charters as envelopes in the DSSE format (Dead Simple Signing Envelope), and the file in which people pass them on.
+
+An envelope has one valid form: any other bytes are refused, so that nobody can make a known charter longer or different.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from securesystemslib.dsse import Envelope
+from securesystemslib.signer import Signature
+
+from dcnr.errors import ProtocolError, Refused
+from dcnr.membership.identity import Signer
+from dcnr.model.graph import json_bytes
+from dcnr.runtime.keys import verify
+from dcnr.trust.charter import CHAIN_BYTES, KEYS_MOST, Charters, Opened, Version, id_of, is_id
+
+PAYLOAD_TYPE = "application/vnd.dcnr.charter+json"
+
+
+def open_envelope(data: bytes) -> Opened:
+    """See :data:`dcnr.trust.charter.Open`."""
+    envelope = _read(data)
+    signed = envelope.pae()
+    for key, signature in envelope.signatures.items():
+        if not verify(bytes.fromhex(key), bytes.fromhex(signature.signature), signed):
+            raise ProtocolError(f"the signature of {key} does not fit this charter: one of the two was changed")
+    return envelope.payload, frozenset(envelope.signatures)
+
+
+def seal(payload: bytes, *signers: Signer) -> bytes:
+    """The envelope of a charter, signed by these keys."""
+    envelope = Envelope(payload, PAYLOAD_TYPE, {})
+    for signer in signers:
+        envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
+    return _to_bytes(envelope)
+
+
+def add_signature(data: bytes, signer: Signer) -> bytes:
+    """The same charter, also signed by this key. Raises :class:`ProtocolError`."""
+    envelope = _read(data)
+    envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
+    return _to_bytes(envelope)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Draft:
+    """What people pass on in files: the charters of a community, and perhaps one that still needs signatures."""
+
+    charters: Charters
+    proposal: Version | None
+
+    @property
+    def newest(self) -> Version:
+        return self.proposal or self.charters.newest
+
+    @property
+    def envelopes(self) -> tuple[bytes, ...]:
+        return self.charters.envelopes if self.proposal is None else (*self.charters.envelopes, self.proposal.envelope)
+
+
+def read_draft(*copies: Sequence[bytes]) -> Draft:
+    """Check the versions in copies of a file. Signatures that different people have added to their copies are combined.
+
+    Raises :class:`ProtocolError`, and :class:`Refused` if a version without enough signatures is not the last one.
+    """
+    found: dict[bytes, Envelope] = {}
+    for envelopes in copies:
+        for envelope in map(_read, envelopes):
+            found.setdefault(envelope.payload, envelope).signatures.update(envelope.signatures)
+    charters = Charters(id_of(next(iter(found))), open_envelope)
+    proposal: Version | None = None
+    for data in map(_to_bytes, found.values()):
+        if proposal is not None:
+            raise Refused(f"{proposal} needs {proposal.lacks}, and another version comes after it")
+        version = charters.examine(data)
+        if version.missing:
+            proposal = version
+        else:
+            charters.offer([data])
+    return Draft(charters=charters, proposal=proposal)
+
+
+def to_file(envelopes: Sequence[bytes]) -> bytes:
+    """The content of a charter file: a JSON list of envelopes, one a line, the first version first."""
+    return b"[\n" + b",\n".join(envelopes) + b"\n]\n"
+
+
+def from_file(data: bytes) -> tuple[bytes, ...]:
+    """The envelopes of a charter file, which are not checked. Raises :class:`ProtocolError` if it is something else."""
+    if len(data) > 2 * CHAIN_BYTES:
+        raise ProtocolError(f"a charter file has at most {2 * CHAIN_BYTES:,} bytes, found {len(data):,}")
+    try:
+        value = json.loads(data)
+        if not isinstance(value, list) or not value:
+            raise ValueError("expected a list of signed charters")
+        return tuple(map(json_bytes, value))
+    except (ValueError, RecursionError) as error:
+        raise ProtocolError(f"this is not a charter file, as `dcnr charter new` writes it: {error}") from error
+
+
+def _signature(envelope: Envelope, signer: Signer) -> Signature:
+    return Signature(signer.key.hex(), signer.sign(envelope.pae()).hex())
+
+
+def _read(data: bytes) -> Envelope:
+    try:
+        value = json.loads(data)
+        if value["payloadType"] != PAYLOAD_TYPE:
+            raise ValueError(f"found the type {str(value['payloadType'])[:80]!r}, expected {PAYLOAD_TYPE!r}")
+        # A version may have the signatures of its own governors and of those before.
+        if len(value["signatures"]) > 2 * KEYS_MOST:
+            raise ValueError(f"found {len(value['signatures'])} signatures, expected at most {2 * KEYS_MOST}")
+        envelope = Envelope.from_dict(value)
+        for key, signature in envelope.signatures.items():
+            if not is_id(key) or signature.unrecognized_fields:
+                raise ValueError(f"a signature has the wrong form: {str(key)[:80]!r}")
+        if _to_bytes(envelope) != data:
+            raise ValueError("it is written differently from what was signed")
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+        raise ProtocolError(f"malformed signed charter: {error}") from error
+    return envelope
+
+
+def _to_bytes(envelope: Envelope) -> bytes:
+    envelope.signatures = dict(sorted(envelope.signatures.items()))
+    return json_bytes(envelope.to_dict())

@@ -1,0 +1,102 @@
+"""A client of an orchestrator's unary and streaming calls."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator
+from typing import TYPE_CHECKING, Any
+
+import grpc
+from google.protobuf.message_factory import GetMessageClass
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import DCNRError, Unreachable
+from dcnr.protocol.messages import Message
+from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, proto_class, to_proto
+from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.transport import decoded, serialize
+
+if TYPE_CHECKING:
+    from dcnr.transport.grpc.credentials import Security
+
+logger = logging.getLogger(__name__)
+_METHODS = {
+    message: (f"/{service.full_name}/{method.name}", GetMessageClass(method.output_type))
+    for service in (services_pb2.DESCRIPTOR.services_by_name[name] for name in ("Membership", "Orchestrator"))
+    for method in service.methods
+    for message in MESSAGE_CLASSES
+    if proto_class(message).DESCRIPTOR is method.input_type
+}
+"""Requests, with the path and the reply of their RPCs."""
+
+
+class OrchestratorClient:
+    """Calls to the orchestrator at ``address``. Use it on one asyncio loop, and ``close`` it there.
+
+    Raises the error class that the orchestrator sends, and :class:`Unreachable` if nothing answers.
+    """
+
+    def __init__(
+        self, address: str, limits: Limits = LIMITS, http_proxy: str = "", security: Security | None = None
+    ) -> None:
+        self.address = address
+        self._limits = limits
+        self._channels: transport.Channels = security or transport.PlainChannels(limits, http_proxy)
+        self._channel: Any = None
+
+    async def __aenter__(self) -> OrchestratorClient:
+        return self
+
+    async def __aexit__(self, *_details: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """End the connection and every call on it."""
+        if self._channel is not None:
+            await self._channel.close()
+            self._channel = None
+
+    async def call(self, message: Message, timeout_s: float | None = None) -> Any:
+        """The reply to a unary call; ``timeout_s`` defaults to ``request_timeout_s``."""
+        path, reply = _METHODS[type(message)]
+        call = (await self._connected()).unary_unary(path, serialize, reply.FromString)(
+            to_proto(message), timeout=timeout_s or self._limits.request_timeout_s
+        )
+        try:
+            return from_proto(decoded(await call))
+        except grpc.aio.AioRpcError as error:
+            raise await self._failed(error) from error
+        finally:
+            call.cancel()
+
+    async def stream(self, message: Message) -> AsyncGenerator[Any, None]:
+        """The replies of a streaming call, until it ends. Leaving the iteration ends the call (``aclose``)."""
+        path, reply = _METHODS[type(message)]
+        call = (await self._connected()).unary_stream(path, serialize, reply.FromString)(to_proto(message))
+        try:
+            while (record := await transport.read(call)) is not transport.EOF:
+                yield from_proto(decoded(record))
+        except grpc.aio.AioRpcError as error:
+            raise await self._failed(error) from error
+        finally:
+            call.cancel()
+
+    async def _connected(self) -> Any:
+        if self._channel is None:
+            channel = await self._channels.open_channel(self.address, self._limits.reply_bytes, to_orchestrator=True)
+            if self._channel is None:
+                self._channel = channel
+            else:
+                await channel.close()  # Another call was faster.
+        return self._channel
+
+    async def _failed(self, error: grpc.aio.AioRpcError) -> DCNRError:
+        """The error for a failed call. If another program answers at the address, the next call finds out who it is, and if nobody
+        does, the next client: a host name may stand for several machines."""
+        found = status.from_rpc_error(error, self.address)
+        if isinstance(found, Unreachable):
+            self._channels.forget(self.address)
+        if transport.is_other_certificate(found):
+            await self.close()
+        return found

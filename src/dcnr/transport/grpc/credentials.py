@@ -1,0 +1,316 @@
+"""Encrypted connections between members of a community, and proofs of who is at both ends.
+
+gRPC verifies a server's certificate, but has no callback to decide about it. So before the first channel to an address, a TLS
+connection reads the certificate there. The channel then accepts only this one, and the first call on it (``Introduce``) must
+return a record, signed by a member, with the hash of this certificate. Clients have no certificates. They prove their key in
+the metadata of every call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import os
+import ssl
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
+from dcnr.ids import PeerId, Sha256
+from dcnr.membership.allowance import Allowances
+from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, Caller, Community, prove
+from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
+from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
+from dcnr.runtime.keys import Certificate, fingerprint
+from dcnr.transport.grpc import proxy, status, transport
+from dcnr.transport.grpc.codec import from_proto, parse, to_proto
+from dcnr.transport.grpc.generated import messages_pb2
+
+METADATA = "dcnr-proof-bin"
+INTRODUCE = "/dcnr.v1.Membership/Introduce"
+_Metadata = tuple[tuple[str, bytes], ...]
+_CALLERS_KEPT = 10_000
+"""Proofs of members whose signatures were checked."""
+_PROOF_BYTES = 4096
+"""Largest proof. With an admission it has less than 1 KB."""
+_NETWORK_BITS = 64
+"""Whoever has one IPv6 address has all that begin with the same bits."""
+_NEXT_ADDRESS_S = 0.25
+"""If one address of a host name has not answered after this time, the next one is tried at the same time, as in RFC 8305."""
+_LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Pin:
+    """The certificate at an address, in PEM form, and the peer that has it."""
+
+    certificate: bytes
+    sha256: Sha256
+    introduced: Introduced
+    record: PeerRecord
+
+
+class Security:
+    """Who this process is, and with whom it speaks. ``certificate``: of its own server, if it has one."""
+
+    def __init__(
+        self,
+        *,
+        signer: Signer,
+        peer: PeerId,
+        community: Community,
+        certificate: Certificate | None = None,
+        limits: Limits = LIMITS,
+        http_proxy: str = "",
+        environment: Mapping[str, str] | None = None,
+        learned: Callable[[], None] = lambda: None,
+    ) -> None:
+        """``environment``: its variables say to whom to connect without the proxy. ``learned`` is called when a server has shown a newer
+        charter."""
+        self.community = community
+        self.certificate = certificate
+        self.admission: tuple[Signed, ...] = ()
+        """Of this process, once it has joined."""
+        self.machine: Security | None = None
+        """For a person's commands: the PNode on the same machine, as which they make calls that any member may make."""
+        self.record: Signed | None = None
+        """Its own record, if it has a server."""
+        self.route: Callable[[str], Awaitable[str]] = transport.direct
+        self.signer = signer
+        self.peer = peer
+        self._limits = limits
+        self._http_proxy = http_proxy
+        self._environment = environment or {}
+        self._learned = learned
+        self._pins: dict[str, _Pin] = {}
+        self._proofs: dict[Sha256, tuple[tuple[Signed, ...], _Metadata]] = {}
+        self._callers: dict[bytes, Caller] = {}
+        self._allowances = Allowances(limits.calls_per_s, limits.calls_burst)
+        self._strangers = Allowances(limits.strangers_per_s, limits.strangers_burst)
+        self._changes = 0
+        """State of the community for which callers were checked."""
+
+    # --- as a client ----------------------------------------------------------------------------------------
+
+    async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Any:
+        """A channel to a member of the community. Raises :class:`Unreachable`, and :class:`Refused` if another program is there."""
+        target = await self.route(address)
+        http_proxy = proxy.choose(address, target, self._http_proxy, self._environment)
+        pin = self._pins.get(address)
+        if pin is None:
+            pin = self._pins[address] = await self._meet(address, target, http_proxy)
+        if to_orchestrator and pin.record.role != ORCHESTRATOR:
+            self.forget(address)
+            raise Refused(
+                f"{pin.record.role} {pin.record.peer} answers at {address}, where an orchestrator was expected"
+            )
+        certificate = pin.sha256
+
+        def prove(call: str) -> _Metadata:
+            caller = self.machine if self.machine is not None and call in MEMBER_CALLS else self
+            return caller._proof(certificate)
+
+        return _Proving(self._channel(target, receive_bytes, pin.certificate, http_proxy), prove)
+
+    def forget(self, address: str) -> None:
+        """The address did not answer. Another program may be there next time."""
+        self._pins.pop(address, None)
+
+    def check_member(self, address: str) -> None:
+        """Raises :class:`Refused` if the peer at an address was excluded."""
+        pin = self._pins.get(address)
+        if pin is not None:
+            self.community.check_member(pin.record, pin.introduced)
+
+    def _channel(self, target: str, receive_bytes: int, certificate: bytes, http_proxy: str) -> Any:
+        credentials = grpc.ssl_channel_credentials(root_certificates=certificate)
+        return transport.open_channel(target, self._limits, receive_bytes, http_proxy, credentials)
+
+    async def _meet(self, address: str, target: str, http_proxy: str) -> _Pin:
+        try:
+            async with asyncio.timeout(self._limits.dial_timeout_s):
+                der = await _certificate_at(target, http_proxy)
+        except ssl.SSLError as error:
+            raise Refused(
+                f"{address} does not speak TLS, as members of a community do ({error.reason or error}). If it runs with "
+                "--insecure, use its address as HOST:PORT"
+            ) from error
+        except (OSError, TimeoutError, EOFError) as error:
+            raise Unreachable(f"{address} does not answer ({_reason(error)})") from error
+        found, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
+        channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
+        try:
+            method = channel.unary_unary(
+                INTRODUCE, messages_pb2.Introduce.SerializeToString, messages_pb2.Introduced.FromString
+            )
+            call = method(to_proto(Introduce()), timeout=self._limits.dial_timeout_s)
+            try:
+                introduced: Introduced = from_proto(await call)
+            except grpc.aio.AioRpcError as error:
+                raise status.from_rpc_error(error, address) from error
+            finally:
+                call.cancel()
+        finally:
+            await channel.close()
+        before = self.community.charters.envelopes
+        record = self.community.server(introduced, found)
+        if self.community.charters.envelopes != before:
+            self._learned()
+        return _Pin(certificate=pem, sha256=found, introduced=introduced, record=record)
+
+    def _proof(self, certificate: Sha256) -> tuple[tuple[str, bytes], ...]:
+        """The metadata for the server with this certificate: signed once, and again after another admission."""
+        admission, metadata = self._proofs.get(certificate, (None, ()))
+        if admission != self.admission:
+            signed = prove(self.signer, self.community.id, self.peer, certificate)
+            proof = Proof(proof=signed, admission=self.admission)
+            metadata = ((METADATA, to_proto(proof).SerializeToString()),)
+            self._proofs[certificate] = self.admission, metadata
+        return metadata
+
+    # --- as a server ----------------------------------------------------------------------------------------
+
+    def server_credentials(self) -> Any:
+        assert self.certificate is not None
+        return grpc.ssl_server_credentials([(self.certificate.private, self.certificate.chain)])
+
+    def introduction(self) -> Introduced:
+        if self.record is None:
+            raise Refused("this process is still starting")
+        return Introduced(record=self.record, charters=self.community.charters.envelopes, admission=self.admission)
+
+    def caller(self, context: Any) -> Caller:
+        """Who makes a call. Raises :class:`ProtocolError` for an invalid proof, and :class:`Refused` for a missing one."""
+        if not _is_encrypted(context):
+            return _LOCAL
+        caller = self._proven(context)
+        now = asyncio.get_running_loop().time()
+        if not (
+            self._allowances.take(caller.peer, now) if caller.roles else self._strangers.take(_origin(context), now)
+        ):
+            raise Refused("too many calls: wait a moment")
+        return caller
+
+    def _proven(self, context: Any) -> Caller:
+        data = next((value for key, value in context.invocation_metadata() or () if key == METADATA), None)
+        if data is None:
+            raise Refused(
+                "this community only serves callers who prove their key: use its address as dcnr://COMMUNITY@HOST:PORT"
+            )
+        if len(data) > _PROOF_BYTES:
+            raise ProtocolError(f"the caller's proof has {len(data)} bytes, expected at most {_PROOF_BYTES}")
+        if self._changes != self.community.changes:  # Check everybody again.
+            self._changes = self.community.changes
+            self._callers.clear()
+        known = self._callers.get(data)
+        if known is None:
+            assert self.certificate is not None
+            try:
+                proof: Proof = from_proto(parse(messages_pb2.Proof, data))
+            except WireError as error:
+                raise ProtocolError(f"malformed proof: {error}") from error
+            known = self.community.caller(proof, self.certificate.sha256)
+            if known.roles:  # Strangers cannot displace members.
+                while len(self._callers) >= _CALLERS_KEPT:
+                    del self._callers[next(iter(self._callers))]
+                self._callers[data] = known
+        return known
+
+    def admit(self, context: Any, call: str) -> Caller:
+        """Raises :class:`Refused` if the caller may not make the call of this name, and :class:`ProtocolError`."""
+        caller = self.caller(context)
+        self.community.check_call(caller, call)
+        return caller
+
+    def check_server(self, address: str, said: Descriptor) -> None:
+        """Raises :class:`Refused` if the peer at an address claims to be another one."""
+        pin = self._pins.get(address)
+        if pin is None:  # Another call has just found a different program there.
+            raise Refused(f"nobody has proven to be {said.role} {said.peer}")
+        if (pin.record.peer, pin.record.role) != (said.peer, said.role):
+            raise Refused(f"{pin.record.role} {pin.record.peer} claims to be {said.role} {said.peer}")
+        self.community.check_version(said)
+
+    def check_client(self, caller: Caller, said: Descriptor) -> None:
+        """Raises :class:`Refused` if a caller claims to be another peer, or an orchestrator that the charter does not name."""
+        if caller.peer not in ("", said.peer):
+            raise Refused(f"peer {caller.peer} claims to be {said.role} {said.peer}")
+        if said.role == ORCHESTRATOR and ORCHESTRATOR not in caller.roles:
+            raise Refused(f"the charter of this community does not name orchestrator {said.peer}")
+        self.community.check_version(said)
+
+
+class _Proving:
+    """A channel whose calls have a proof in their metadata. ``prove`` gives that for the call of a name. It is asked each time,
+    because the caller may have got another admission."""
+
+    def __init__(self, channel: Any, prove: Callable[[str], _Metadata]) -> None:
+        self._channel = channel
+        self._prove = prove
+
+    def __getattr__(self, kind: str) -> Any:
+        """``unary_unary`` and the other three."""
+        make = getattr(self._channel, kind)
+
+        def method(path: str, *codecs: Any) -> Any:
+            call = make(path, *codecs)
+            name = path.rpartition("/")[2]
+            return lambda *request, **options: call(*request, metadata=self._prove(name), **options)
+
+        return method
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+
+def _reason(error: OSError | EOFError) -> str:
+    """Without the numbers and addresses that asyncio adds."""
+    number = error.errno if isinstance(error, OSError) else None
+    return os.strerror(number) if number is not None and number > 0 else str(error) or "no answer"
+
+
+def _origin(context: Any) -> str:
+    """The network from which a call came."""
+    address = transport.caller_address(context)
+    if isinstance(address, ipaddress.IPv6Address):
+        return str(ipaddress.ip_network((address, _NETWORK_BITS), strict=False))
+    return str(address)
+
+
+def _is_encrypted(context: Any) -> bool:
+    """Whether the call came by TLS, and not by the listener for commands on this machine."""
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
+# --- the certificate of a server -----------------------------------------------------------------------------
+
+
+async def _certificate_at(target: str, http_proxy: str) -> bytes:
+    """The certificate (DER) that a server presents. Raises ``OSError``, ``EOFError``, ``ssl.SSLError``."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # The caller decides about the certificate.
+    context.set_alpn_protocols(["h2"])
+    if target.startswith("unix:"):
+        _, writer = await asyncio.open_unix_connection(target.removeprefix("unix:"))
+    elif http_proxy:
+        _, writer = await proxy.connect(http_proxy, target)
+    else:
+        host, _, port = target.rpartition(":")
+        # Of a host name with several addresses, the first one that answers.
+        _, writer = await asyncio.open_connection(host.strip("[]"), int(port), happy_eyeballs_delay=_NEXT_ADDRESS_S)
+    try:
+        await writer.start_tls(context, server_hostname=TLS_NAME)
+        der: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    finally:
+        writer.close()
+        with contextlib.suppress(OSError):
+            await writer.wait_closed()
+    if der is None:
+        raise EOFError("the server has no certificate")
+    return der

@@ -1,0 +1,617 @@
+"""A client of the data service of an orchestrator, and of the states that PNodes keep for others."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+import grpc
+from google.protobuf.message_factory import GetMessageClass
+
+from dcnr.config import LIMITS, Limits
+from dcnr.dataservice.pacer import Pacer
+from dcnr.errors import CorruptObject, DCNRError, StoreFull, StoreUnavailable, Unreachable, WireError
+from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.machine import TensorRef
+from dcnr.model.node_type import AXES_MOST
+from dcnr.protocol.messages import Answered, Ask, RowsRef
+from dcnr.runtime.ports import Content, TensorTable
+from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.codec import decode_tensor, from_proto, tensor_bytes, to_proto
+from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.interrupted import Interrupted
+from dcnr.transport.grpc.progress import Progress
+from dcnr.transport.grpc.reads import Answers
+from dcnr.transport.grpc.signed import fetch
+from dcnr.transport.grpc.transport import decoded, serialize
+from dcnr.transport.grpc.uplink import Transit, Uplink
+from dcnr.transport.grpc.uploads import Upload, read, send
+from dcnr.transport.grpc.watch import Watch
+
+logger = logging.getLogger(__name__)
+_T = TypeVar("_T")
+
+
+class DataClient:
+    """A client of the data service at one address, or at those of the peers that ``resolve`` finds.
+
+    Calls are repeated after temporary errors, with growing pauses, until ``transfer_timeout_s`` has passed without progress.
+    Then the last error is raised. :class:`Unreachable` from ``resolve`` is also a temporary error. Another PNode, whose
+    address is given, is only asked again after progress, for ``begun_kept_s``. If the caller repeats such a transfer within
+    ``interrupted_kept_s``, it continues where it was.
+    """
+
+    def __init__(
+        self,
+        resolve: Callable[[PeerId], str] | str,
+        table: TensorTable | None = None,
+        limits: Limits = LIMITS,
+        http_proxy: str = "",
+        pacer: Pacer | None = None,
+        channels: transport.Channels | None = None,
+        down: Pacer | None = None,
+        uplink: Uplink | None = None,
+    ) -> None:
+        """``pacer`` limits the rate of uploads, ``down`` that of downloads. ``uplink``: what uploads to PNodes share with this process's
+        server."""
+        self._uplink = uplink or Uplink(limits)
+        self._uploads = Interrupted[tuple[str, Progress]](limits)
+        """Name and progress."""
+        self._downloads = Interrupted[_Download](limits)
+        self._resolve = resolve
+        self._pacer = pacer or Pacer()
+        self._down = down or Pacer()
+        self._table = table
+        self._limits = limits
+        self._opener: transport.Channels = channels or transport.PlainChannels(limits, http_proxy)
+        self._channels: dict[str, _Channel] = {}
+        self._given_up: list[_Channel] = []
+        """Connections on which a service was silent, until their last calls have ended."""
+        self._closed = False
+        self._indirect: dict[str, _Pause] = {}
+        """Services whose newest signed URL could not be read from here."""
+        self._pnodes: set[str] = set()
+        """Addresses of other PNodes. At all others, only an orchestrator is accepted."""
+        self._released: set[str] = set()
+        """Services that have only the call ``PutObject``."""
+
+    async def __aenter__(self) -> DataClient:
+        return self
+
+    async def __aexit__(self, *_details: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """End every connection. Running transfers fail, and no other ones begin."""
+        self._closed = True
+        kept = [*self._channels.values(), *self._given_up]
+        self._channels.clear()
+        self._given_up.clear()
+        for one in kept:
+            await one.channel.close()
+
+    # --- objects and rows of sessions: ObjectTransfer ------------------------------------------------------
+
+    async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
+        """One tensor of shape [rows, ...] per column of ``ref``, each checked against its sha256."""
+        progress = Progress()
+        return await self._retried(
+            peer, lambda address, left_s: self._rows(address, ref, left_s, progress), progress=progress
+        )
+
+    async def get_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
+    ) -> bytes:
+        """Read a state object. Raises :class:`CorruptObject` if its hash is not ``sha256``.
+
+        It is read directly from the store if possible, else through the data service.
+        """
+        download = _Download(key=_object_key(session, sha256), sha256=sha256, token=token)
+        # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
+        same = peer, download.key
+        if address and (begun := self._downloads.take(same)) is not None:
+            download = replace(begun, token=token)
+
+        async def attempt(at: str, left_s: float) -> bytes:
+            pause, loop = self._indirect.get(at), asyncio.get_running_loop()
+            if not address and (pause is None or loop.time() >= pause.until):
+                try:
+                    data = await self._get(at, download, left_s, signed=True)
+                except _Elsewhere as error:
+                    length_s = self._limits.direct_retry_first_s
+                    if pause is not None:
+                        length_s = min(2 * pause.length_s, self._limits.direct_retry_most_s)
+                    self._indirect[at] = _Pause(until=loop.time() + length_s, length_s=length_s)
+                    logger.info("%s is read through the data service for %.0f s: %s", download.key, length_s, error)
+                else:
+                    self._indirect.pop(at, None)
+                    return data
+            return await self._get(at, download, left_s)
+
+        try:
+            return await self._retried(peer, attempt, progress=download.progress, address=address)
+        except Unreachable:
+            if address and download.content.tell():
+                self._downloads.keep(same, download)
+            raise
+
+    async def put_object(
+        self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
+    ) -> None:
+        """Upload a state object. Succeeds if it already exists."""
+        upload = Upload(key=_object_key(session, sha256), token=token, data=data)
+        same = peer, upload.key, token
+        if address and (begun := self._uploads.take(same)) is not None:
+            upload.name, upload.progress = begun
+        try:
+            await self._upload(peer, upload, address)
+        except Unreachable:
+            # The receiver would confirm a complete upload again, even if it has deleted the object since.
+            if address and upload.progress.arrived and not upload.all_sent:
+                self._uploads.keep(same, (upload.name, upload.progress))
+            raise
+
+    async def _upload(self, peer: PeerId | None, upload: Upload, address: str = "") -> None:
+        await self._retried(
+            peer, lambda at, left_s: self._send(at, upload, left_s), progress=upload.progress, address=address
+        )
+
+    # --- datasets, with a fixed address or of a peer -------------------------------------------------------
+
+    async def create_dataset(self, manifest: bytes) -> str:
+        """Register a dataset whose shards have been uploaded. Returns its id."""
+        reply = await self._unary("CreateDataset", services_pb2.CreateDataset(manifest=manifest))
+        return str(reply.dataset)
+
+    async def get_dataset(self, name: str, peer: PeerId | None = None) -> tuple[str, bytes]:
+        """Find a dataset by id, unique prefix of an id, or name. Returns id and manifest."""
+        reply = await self._unary("GetDataset", services_pb2.GetDataset(name=name), peer)
+        return reply.dataset, reply.manifest
+
+    async def list_datasets(self) -> list[tuple[str, bytes]]:
+        """Id and manifest of all datasets."""
+
+        async def listed(address: str, left_s: float) -> list[tuple[str, bytes]]:
+            request = services_pb2.ListDatasets()
+            async with aclosing(self._streamed(address, "ListDatasets", request, left_s)) as replies:
+                return [(reply.dataset, reply.manifest) async for reply in replies]
+
+        return await self._retried(None, listed)
+
+    async def delete_dataset(self, name: str) -> str:
+        """Delete a dataset. Returns its id."""
+        reply = await self._unary("DeleteDataset", services_pb2.DeleteDataset(name=name))
+        return str(reply.dataset)
+
+    async def get_evidence(self, name: str) -> bytes:
+        """The signed description of evidence, by its id or a unique prefix."""
+        reply = await self._unary("GetEvidence", services_pb2.GetEvidence(name=name))
+        return bytes(reply.description)
+
+    async def put_dataset_object(self, key: str, data: bytes, token: str = "") -> None:
+        """Upload an object under its key, which contains its sha256. Weights of releases need a token."""
+        await self._upload(None, Upload(key=key, token=token, data=data))
+
+    async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
+        """Read an object by its key, whose last part starts with its sha256. Objects of sessions need a token."""
+        download = _Download(key=key, sha256=key.rpartition("/")[2].partition(".")[0], token=token)
+        return await self._retried(
+            peer, lambda address, left_s: self._get(address, download, left_s), progress=download.progress
+        )
+
+    # --- answers of PNodes -----------------------------------------------------------------------------------
+
+    async def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
+        """Ask a PNode, once. Raises :class:`Unreachable` if it is silent or gone, and its refusal."""
+        address = ",".join(addresses)
+        self._pnodes.add(address)
+        async with aclosing(self._streamed(address, "Answer", to_proto(question))) as replies:
+            async for reply in replies:
+                yield from_proto(reply)
+
+    # --- one attempt ---------------------------------------------------------------------------------------
+
+    async def _unary(self, name: str, request: Any, peer: PeerId | None = None) -> Any:
+        path, reply = _data_method(name)
+
+        async def attempt(address: str, left_s: float) -> Any:
+            async with self._connected(address) as connection:
+                call = connection.channel.unary_unary(path, serialize, reply.FromString)(request, timeout=left_s)
+                try:
+                    with _explained(address):
+                        async with self._watched(address, connection, call):
+                            return decoded(await call)
+                finally:
+                    call.cancel()
+
+        # The user waits, so report an unreachable address at once.
+        return await self._retried(peer, attempt, again=(StoreUnavailable,))
+
+    async def _streamed(
+        self, address: str, name: str, request: Any, left_s: float | None = None
+    ) -> AsyncGenerator[Any, None]:
+        path, reply = _data_method(name)
+        async with self._connected(address) as connection:
+            call = connection.channel.unary_stream(path, serialize, reply.FromString)(request, timeout=left_s)
+            try:
+                with _explained(address):
+                    async with self._watched(address, connection, call):
+                        while (chunk := await transport.read(call)) is not transport.EOF:
+                            connection.watch.heard()
+                            await self._down.take(decoded(chunk).ByteSize())
+                            yield chunk
+            finally:
+                call.cancel()
+
+    async def _read(self, address: str, request: Any) -> AsyncGenerator[Any, None]:
+        """The chunks of an object. A PNode is told of their arrival, unless it is of a version without ``ReadObject``."""
+        if address in self._pnodes:
+            path, reply = _data_method("ReadObject")
+            answers, begun = Answers(request), False
+            async with self._connected(address) as connection:
+                call = connection.channel.stream_stream(path, serialize, reply.FromString)(answers.messages())
+                try:
+                    with _explained(address):
+                        try:
+                            async with self._watched(address, connection, call):
+                                while (chunk := await transport.read(call)) is not transport.EOF:
+                                    connection.watch.heard()
+                                    await self._down.take(decoded(chunk).ByteSize())
+                                    answers.read(len(chunk.data))
+                                    begun = True
+                                    yield chunk
+                            return
+                        except grpc.aio.AioRpcError as error:
+                            # INTERNAL is the status of grpc.aio if a call ends during a write, whatever the reason.
+                            if error.code() not in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL):
+                                raise
+                            if begun:
+                                raise Unreachable(f"{address}: the connection broke during {request.key}") from error
+                finally:
+                    call.cancel()
+                    answers.close()
+        async with aclosing(self._streamed(address, "GetObject", request)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    @asynccontextmanager
+    async def _watched(self, address: str, connection: _Channel, call: Any) -> AsyncIterator[None]:
+        """Raises :class:`Unreachable` if the service is silent for too long."""
+        async with connection.watch.over(call):
+            try:
+                yield
+            except (asyncio.CancelledError, grpc.aio.AioRpcError) as error:
+                if not connection.watch.silent or transport.cancelled_from_outside():
+                    raise
+                self._give_up(address, connection)
+                raise Unreachable(f"{address}: {connection.watch.silent}") from error
+
+    def _give_up(self, address: str, connection: _Channel) -> None:
+        """The next call opens another connection to a silent service. This one is closed after its last call."""
+        if self._channels.get(address) is connection:
+            self._given_up.append(self._channels.pop(address))
+
+    async def _get(self, address: str, download: _Download, left_s: float, signed: bool = False) -> bytes:
+        """Raises :class:`_Elsewhere` if the object cannot be read from its signed URL."""
+        key, content = download.key, download.content
+        request = services_pb2.GetObject(key=key, token=download.token, signed=signed, start=content.tell())
+        size: int | None = None
+        url = ""
+        at = 0
+        async with (
+            _in_time(address, left_s) as deadline,
+            aclosing(self._read(address, request)) as chunks,
+        ):
+            async for chunk in chunks:
+                if size is None:
+                    size, at = chunk.size, chunk.start
+                    if not 0 <= size <= self._limits.object_bytes:
+                        raise WireError(f"{key}: {size} bytes announced")
+                    if at not in (0, content.tell()):
+                        raise WireError(f"{key}: expected the bytes from {content.tell()}, found those from {at}")
+                    self._extend(deadline, size - at)
+                    url = chunk.url if signed else ""
+                # A peer that does not know the field "start" sends everything again.
+                content.write(chunk.data[max(content.tell() - at, 0) :])
+                at += len(chunk.data)
+                if at > size:
+                    raise WireError(f"{key}: more than the {size} bytes announced")
+                download.progress.reached(content.tell())
+        if url and size is not None:
+            return await asyncio.to_thread(_from_elsewhere, url, size, download.sha256)
+        if content.tell() != size:
+            raise WireError(f"{key} ended after {content.tell()} bytes")
+        # Return the buffer without a copy, so that the object is in memory only once.
+        data = content.getvalue()
+        found = await asyncio.to_thread(_sha256, data)
+        if found != download.sha256:
+            raise CorruptObject(f"{key} from {address} has hash {found}")
+        return data
+
+    def _extend(self, deadline: asyncio.Timeout, size: int) -> None:
+        """Allow the time that ``size`` more bytes take on a slow line."""
+        end = deadline.when()
+        assert end is not None
+        deadline.reschedule(end + size / self._limits.upload_least_bytes_per_s)
+
+    async def _send(self, address: str, upload: Upload, left_s: float) -> None:
+        if address not in self._released:
+            path, reply = _data_method("SendObject")
+            slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
+            async with self._connected(address) as connection:
+                call = connection.channel.stream_stream(path, serialize, reply.FromString)(timeout=left_s + slow_s)
+                try:
+                    await send(call, upload, self._limits, self._pacer, connection.watch, connection.transit)
+                except grpc.aio.AioRpcError as error:
+                    if error.code() is grpc.StatusCode.INTERNAL:
+                        # The status of grpc.aio if the connection breaks during a write.
+                        raise Unreachable(
+                            f"{address}: the connection broke during the upload of {upload.key}"
+                        ) from error
+                    if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                        raise status.from_rpc_error(error, address) from error
+                    self._released.add(address)
+                except Unreachable:
+                    self._give_up(address, connection)
+                    raise
+                else:
+                    return
+        await self._put(address, upload.key, upload.token, upload.data, left_s)
+
+    async def _put(self, address: str, key: str, token: str, data: Content, left_s: float) -> None:
+        path, reply = _data_method("PutObject")
+        step = self._limits.object_chunk_bytes
+        async with self._connected(address) as connection:
+            call = connection.channel.stream_unary(path, serialize, reply.FromString)(timeout=left_s)
+            try:
+                with _explained(address):
+                    try:
+                        piece = await read(data, 0, step)
+                        await self._pacer.take(len(piece))
+                        await call.write(services_pb2.PutChunk(key=key, token=token, size=len(data), data=piece))
+                        for offset in range(step, len(data), step):
+                            piece = await read(data, offset, step)
+                            await self._pacer.take(len(piece))
+                            await call.write(services_pb2.PutChunk(data=piece))
+                        await call.done_writing()
+                        decoded(await call)
+                    except (asyncio.InvalidStateError, grpc.aio.BaseError):
+                        # The call ended while we were writing. Awaiting it raises its error.
+                        await call
+            finally:
+                call.cancel()
+
+    async def _rows(self, address: str, ref: RowsRef, left_s: float, progress: Progress) -> tuple[TensorRef, ...]:
+        assert self._table is not None, "rows need a table to put tensors into"
+        columns: list[tuple[TensorRef, Any]] = []
+        view = memoryview(b"")
+        offset = arrived = 0
+        async with (
+            _in_time(address, left_s) as deadline,
+            aclosing(self._streamed(address, "GetRows", to_proto(ref))) as chunks,
+        ):
+            async for chunk in chunks:
+                if chunk.HasField("tensor"):
+                    if offset != len(view) or len(columns) == len(ref.columns):
+                        raise WireError(f"unexpected column {chunk.column}")
+                    tensor = self._expected_column(ref, ref.columns[len(columns)], chunk)
+                    try:
+                        value = self._table.backend.empty(tensor.shape, tensor.dtype)
+                    except (RuntimeError, ValueError, MemoryError) as error:
+                        raise WireError(f"column {chunk.column}{list(tensor.shape)}: {error}") from error
+                    view, offset = self._table.backend.view(value), 0
+                    columns.append((tensor, value))
+                    self._extend(deadline, len(view))
+                offset = _fill(chunk.column, view, offset, chunk.data)
+                arrived += len(chunk.data)
+                # Every attempt starts from the beginning, so only what no earlier one has reached is progress.
+                progress.reached(max(arrived, progress.arrived))
+        if offset != len(view) or len(columns) != len(ref.columns):
+            raise WireError(f"rows of {ref.dataset} ended too early")
+        for tensor, value in columns:
+            found = await asyncio.to_thread(_sha256, self._table.backend.view(value))
+            if found != tensor.digest:
+                raise WireError(f"rows of {ref.dataset} from {address} have hash {found}")
+        return tuple(
+            TensorRef(handle=self._table.put(value), shape=tensor.shape, dtype=tensor.dtype, digest=tensor.digest)
+            for tensor, value in columns
+        )
+
+    def _expected_column(self, ref: RowsRef, name: str, chunk: Any) -> TensorRef:
+        tensor: TensorRef = decode_tensor(chunk.tensor)
+        if chunk.column != name or tensor.shape[:1] != (len(ref.rows),):
+            raise WireError(f"expected {len(ref.rows)} rows of {name}, found {chunk.column}{list(tensor.shape)}")
+        if len(tensor.shape) > AXES_MOST + 1 or min(tensor.shape) < 1:
+            raise WireError(f"column {name}: found shape {list(tensor.shape)}, expected sizes of at least 1")
+        if chunk.size != tensor_bytes(tensor) or chunk.size > self._limits.object_bytes:
+            raise WireError(f"column {name}: {chunk.size} bytes announced for {tensor.dtype}{list(tensor.shape)}")
+        return tensor
+
+    # --- retries -------------------------------------------------------------------------------------------
+
+    async def _retried(
+        self,
+        peer: PeerId | None,
+        attempt: Callable[[str, float], Awaitable[_T]],
+        again: tuple[type[DCNRError], ...] = (Unreachable, StoreUnavailable),
+        progress: Progress | None = None,
+        address: str = "",
+    ) -> _T:
+        """See the class. ``address``: of another PNode."""
+        limits, loop = self._limits, asyncio.get_running_loop()
+        patience_s = limits.begun_kept_s if address else limits.transfer_timeout_s
+        end = loop.time() + (0.0 if address else patience_s)
+        pause_s = limits.redial_first_s
+        if address:
+            self._pnodes.add(address)
+        while True:
+            begun_at = loop.time()
+            left_s = limits.transfer_timeout_s if address else end - begun_at
+            try:
+                return await attempt(address or self._address(peer), left_s)
+            except again as error:
+                if transport.is_other_certificate(error):
+                    for each in (address or self._address(peer)).split(","):
+                        self._opener.forget(each)
+                    self._channels.pop(address or self._address(peer), None)
+                if progress is not None and progress.at is not None:
+                    end = max(end, progress.at + patience_s)
+                    if progress.at > begun_at:
+                        pause_s = limits.redial_first_s
+                # A PNode can wait until there is space. A client reports the error, because its user can free space.
+                full = isinstance(error, StoreFull) and peer is None
+                if self._closed or full or loop.time() + pause_s >= end:
+                    raise
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, limits.redial_most_s)
+
+    def _address(self, peer: PeerId | None) -> str:
+        if isinstance(self._resolve, str):
+            return self._resolve
+        assert peer is not None, "datasets need a client of one address"
+        return self._resolve(peer)
+
+    async def _open(self, addresses: str) -> Any:
+        """A channel to the first of a PNode's addresses that has a way."""
+        reasons = []
+        for address in addresses.split(","):
+            try:
+                return await self._opener.open_channel(
+                    address, transport.message_bytes(self._limits), to_orchestrator=addresses not in self._pnodes
+                )
+            except DCNRError as error:
+                if address == addresses:
+                    raise
+                reasons.append(f"{address}: {error}")
+        raise Unreachable("; ".join(reasons))
+
+    @asynccontextmanager
+    async def _connected(self, address: str) -> AsyncIterator[_Channel]:
+        """A connection that is kept for the next call. Unused ones are closed, because their PNodes may be gone."""
+        if self._closed:
+            raise Unreachable(f"{address}: the connections of this client are closed")
+        now = asyncio.get_running_loop().time()
+        idle = [
+            other
+            for other, kept in self._channels.items()
+            if other != address and not kept.calls and now - kept.used_at >= self._limits.channel_idle_s
+        ]
+        for kept in [self._channels.pop(other) for other in idle]:
+            await kept.channel.close()
+        if address not in self._channels:
+            channel = await self._open(address)
+            if address in self._channels:
+                await channel.close()  # Another call was faster.
+            else:
+                transit = Transit(self._limits, self._uplink if address in self._pnodes else None)
+                self._channels[address] = _Channel(channel=channel, watch=Watch(channel, self._limits), transit=transit)
+        used = self._channels[address]
+        used.calls += 1
+        try:
+            yield used
+        except Unreachable:
+            if "," in address:  # Another of its addresses may work.
+                self._give_up(address, used)
+            raise
+        finally:
+            used.calls -= 1
+            used.used_at = asyncio.get_running_loop().time()
+            if not used.calls and used in self._given_up:
+                self._given_up.remove(used)
+                await used.channel.close()
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Channel:
+    channel: Any
+    watch: Watch
+    transit: Transit
+    calls: int = 0
+    """Number of running calls."""
+    used_at: float = 0.0
+    """When the last call ended, in seconds of the loop."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Pause:
+    """No signed URL of a service is used ``until`` this time of the loop."""
+
+    until: float
+    length_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Download:
+    """An object to read, and what has arrived of it."""
+
+    key: str
+    sha256: str
+    token: str
+    content: io.BytesIO = field(default_factory=io.BytesIO)
+    progress: Progress = field(default_factory=Progress)
+
+
+class _Elsewhere(Exception):
+    """An object could not be read from its signed URL."""
+
+
+@asynccontextmanager
+async def _in_time(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout]:
+    """Raises :class:`Unreachable` after ``left_s``, which can be extended when the size of a download is known."""
+    try:
+        async with asyncio.timeout(left_s) as deadline:
+            yield deadline
+    except TimeoutError as error:
+        raise Unreachable(f"{address}: the download took too long") from error
+
+
+@contextmanager
+def _explained(address: str) -> Iterator[None]:
+    """Raises the error of a call as one of ours, and :class:`Unreachable` if the call was cancelled but not its task."""
+    try:
+        yield
+    except grpc.aio.AioRpcError as error:
+        raise status.from_rpc_error(error, address) from error
+    except asyncio.CancelledError as error:
+        if transport.cancelled_from_outside():
+            raise
+        raise Unreachable(f"{address}: the call was cancelled") from error
+
+
+def _from_elsewhere(url: str, size: int, sha256: str) -> bytes:
+    try:
+        data = fetch(url, size)
+    except Unreachable as error:
+        raise _Elsewhere(str(error)) from error
+    if _sha256(data) != sha256:
+        raise _Elsewhere("the hash of its bytes is wrong")
+    return data
+
+
+def _data_method(name: str) -> tuple[str, Any]:
+    services = services_pb2.DESCRIPTOR.services_by_name
+    service = next(services[kind] for kind in ("Data", "Serving") if name in services[kind].methods_by_name)
+    return f"/{service.full_name}/{name}", GetMessageClass(service.methods_by_name[name].output_type)
+
+
+def _object_key(session: SessionId, sha256: Sha256) -> str:
+    return f"sessions/{session}/objects/{sha256}.safetensors"
+
+
+def _fill(name: str, view: memoryview, offset: int, data: bytes) -> int:
+    """Copy a chunk into the buffer. Returns the offset after it."""
+    end = offset + len(data)
+    if end > len(view):
+        raise WireError(f"{name}: more than the {len(view)} bytes announced")
+    view[offset:end] = data
+    return end
+
+
+def _sha256(data: Any) -> str:
+    return hashlib.sha256(data).hexdigest()

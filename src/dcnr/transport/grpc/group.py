@@ -1,0 +1,250 @@
+"""The connections within a group (``proto/dcnr/v1/group.proto``): members offer themselves to the leader, which calls their parts.
+
+Only the leader's PNode has an event loop. Its computing process and the members call and answer in threads that compute.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+import grpc
+
+from dcnr.config import GROUP_VERSION, LIMITS
+from dcnr.errors import AddressInUse, ComputeError, Refused, Unreachable
+from dcnr.machine import Computed, Member
+from dcnr.membership.identity import TLS_NAME
+from dcnr.membership.reachability import join_address
+from dcnr.protocol.messages import Capabilities
+from dcnr.runtime.keys import group_certificate
+from dcnr.runtime.ports import Executor, Parcel
+from dcnr.runtime.worker import outcome
+from dcnr.transport.grpc import transport
+from dcnr.transport.grpc.dial_back import own_address
+from dcnr.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, GroupWelcome
+
+_LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
+_PIECES: dict[str, Any] = {"request_deserializer": GroupPiece.FromString, "response_serializer": transport.serialize}
+_PATIENCE = ("grpc.http2.ping_timeout_ms", int(LIMITS.member_patience_s * 1000))
+"""Without it, a process that hangs is noticed after more than a minute."""
+_SERVER = [*transport.server_options(LIMITS), _PATIENCE]
+_CHANNEL = [
+    *transport.channel_options(LIMITS, transport.message_bytes(LIMITS)),
+    ("grpc.ssl_target_name_override", TLS_NAME),
+    _PATIENCE,
+]
+
+
+class Secret:
+    """What a machine shows and accepts at both ends of connections."""
+
+    def __init__(self, secret: str) -> None:
+        root, own = group_certificate(secret)
+        self.server = grpc.ssl_server_credentials([(own.private, own.chain)], root, require_client_auth=True)
+        self.client = grpc.ssl_channel_credentials(root, own.private, own.chain)
+
+
+# --- the leader ------------------------------------------------------------------------------------------------
+
+
+class Leader:
+    """Accepts members whose bits equal those of ``own``, and tells ``changed`` who is there."""
+
+    def __init__(self, secret: Secret, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]) -> None:
+        self._secret, self._own, self._changed = secret, own, changed
+        self._members: dict[str, Member] = {}
+        self._notes: dict[str, asyncio.Queue[str | None]] = {}
+        """What is to be sent to each member; ``None`` ends its call."""
+        lend = grpc.unary_stream_rpc_method_handler(self._lend, GroupOffer.FromString, transport.serialize)
+        handler = grpc.method_handlers_generic_handler(_LEADER, {"Lend": lend})
+        self._server = grpc.aio.server(handlers=[handler], options=_SERVER)
+
+    async def listen(self, address: str) -> int:
+        """Returns the port. Raises :class:`AddressInUse`."""
+        try:
+            port = int(self._server.add_secure_port(address, self._secret.server))
+        except RuntimeError as error:
+            raise AddressInUse(
+                f"--lead {address}: this is no address of this machine, or its port is in use"
+            ) from error
+        await self._server.start()
+        return port
+
+    async def close(self) -> None:
+        await self._server.stop(None)
+
+    def note(self, address: str, idle: str) -> None:
+        """Tell a member why it has nothing to do; '' = it has a part of a model. It only hears of changes."""
+        if (notes := self._notes.get(address)) is not None and notes.empty():
+            notes.put_nowait(idle)
+
+    async def _lend(self, offer: GroupOffer, context: Any) -> AsyncIterator[GroupWelcome]:
+        if reason := self._obstacle(offer):
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
+        address = join_address(str(transport.caller_address(context)), offer.port)
+        member = Member(address=address, memory_bytes=offer.memory_bytes, threads=offer.threads, gflops=offer.gflops)
+        async with grpc.aio.secure_channel(address, self._secret.client, _CHANNEL) as back:
+            if await _connects(back):
+                self._members[address] = member
+                notes = self._notes[address] = asyncio.Queue()
+                self._changed(tuple(self._members.values()))
+                lost, told = asyncio.create_task(_until_lost(back, notes)), ""
+                try:
+                    yield GroupWelcome()
+                    while (idle := await notes.get()) is not None:
+                        if offer.takes_notes and idle != told:
+                            yield GroupWelcome(idle=(told := idle))
+                finally:
+                    lost.cancel()
+                    if self._members.get(address) is member:  # Otherwise it has called again.
+                        del self._members[address], self._notes[address]
+                        self._changed(tuple(self._members.values()))
+        await context.abort(grpc.StatusCode.UNAVAILABLE, f"it cannot connect to {address}: is there a firewall?")
+
+    def _obstacle(self, offer: GroupOffer) -> str:
+        own = self._own
+        if offer.version != GROUP_VERSION:
+            return f"its groups have version {GROUP_VERSION}, those of this machine {offer.version}: install the same DCNR on both"
+        if offer.numeric_class != own.contributing_class:
+            return (
+                f"the bits would differ: its numeric class is {own.contributing_class[:8]}, that of this machine "
+                f"{offer.numeric_class[:8]}. Install the same DCNR and torch on both, and for CPUs of different types use "
+                "`dcnr pnode --portable` on both"
+            )
+        if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features}:
+            return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
+        if min(offer.memory_bytes, offer.threads) < 1 or not offer.gflops > 0:
+            return "a member must offer memory and a thread"
+        if len(self._members) >= LIMITS.group_members:
+            return f"it has {LIMITS.group_members} members already: start another group"
+        return ""
+
+
+async def _until_lost(channel: Any, notes: asyncio.Queue[str | None]) -> None:
+    with suppress(*transport.BROKEN):  # The channel is closed with the member's call.
+        while await _connects(channel):
+            await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
+    notes.put_nowait(None)
+
+
+async def _connects(channel: Any) -> bool:
+    try:
+        await asyncio.wait_for(channel.channel_ready(), LIMITS.member_patience_s)
+    except TimeoutError:
+        return False
+    return True
+
+
+class PartClient:
+    """Implements :class:`dcnr.runtime.ports.MemberCalls`."""
+
+    def __init__(self, secret: Secret, address: str) -> None:
+        self._address = address
+        self._channel = grpc.secure_channel(address, secret.client, _CHANNEL)
+        self._call = self._channel.stream_stream(f"/{_MEMBER}/Call", transport.serialize, GroupPiece.FromString)
+
+    def call(self, parcel: Parcel) -> Parcel:
+        # It has no deadline, because nobody knows how long a computation takes. Pings notice a member that is gone.
+        call: Any = self._call(_pieces(parcel))
+        try:
+            return _parcel(call)
+        except grpc.RpcError as error:
+            raise Unreachable(f"{self._address} does not answer ({call.details()})") from error
+        finally:
+            call.cancel()
+
+    def close(self) -> None:
+        self._channel.close()
+
+
+# --- a member --------------------------------------------------------------------------------------------------
+
+
+def lend(
+    secret: Secret,
+    leader: str,
+    own: Capabilities,
+    part: Executor,
+    accepted: Callable[[], None],
+    idle: Callable[[str], None] = lambda reason: None,
+) -> None:
+    """Let the leader call ``part`` until it is lost. ``own.gflops``: of all threads. ``idle`` gets each :meth:`Leader.note`.
+
+    Raises :class:`Refused` if it will never accept this machine, and otherwise :class:`Unreachable`."""
+
+    def answer(pieces: Iterator[GroupPiece], context: Any) -> Iterator[GroupPiece]:
+        done = outcome(part, 0, _parcel(pieces))
+        if isinstance(done, Computed):
+            yield from _pieces(done.result)
+        else:
+            yield GroupPiece(failure=done.reason or "it has failed", vnode=done.vnode or "")
+
+    if not (here := own_address(leader)):
+        raise Unreachable("its name is unknown, or no route leads to it")
+    handler = grpc.method_handlers_generic_handler(
+        _MEMBER, {"Call": grpc.stream_stream_rpc_method_handler(answer, **_PIECES)}
+    )
+    # Microbatches that wait for their turn have a thread each, and other calls must not wait behind them.
+    server = grpc.server(ThreadPoolExecutor(LIMITS.threads), [handler], options=_SERVER)
+    offer = GroupOffer(
+        version=GROUP_VERSION,
+        numeric_class=own.contributing_class,
+        node_types=own.node_types,
+        features=own.features,
+        memory_bytes=own.memory_bytes,
+        threads=own.threads,
+        gflops=own.gflops,
+        port=server.add_secure_port(join_address(here, 0), secret.server),
+        takes_notes=True,
+    )
+    server.start()
+    try:
+        with grpc.secure_channel(leader, secret.client, _CHANNEL) as channel:
+            call = channel.unary_stream(f"/{_LEADER}/Lend", transport.serialize, GroupWelcome.FromString)(offer)
+            for number, welcome in enumerate(call):
+                if number:
+                    idle(welcome.idle)
+                else:
+                    accepted()
+    except grpc.RpcError as error:
+        reason = call.details() or ""
+        if call.code() == grpc.StatusCode.FAILED_PRECONDITION:
+            raise Refused(f"the leader at {leader} refuses this machine: {reason}") from error
+        if "CERTIFICATE_VERIFY_FAILED" in reason:
+            raise Refused(f"the program at {leader} does not have this secret: use what the leader prints") from error
+        raise Unreachable(reason) from error
+    finally:
+        server.stop(None)
+    raise Unreachable("it has ended")
+
+
+# --- parcels ---------------------------------------------------------------------------------------------------
+
+
+def _pieces(parcel: Parcel) -> Iterator[GroupPiece]:
+    head, contents = parcel
+    yield GroupPiece(head=head, sizes=[len(each) for each in contents])
+    for each in contents:
+        for first in range(0, len(each), LIMITS.chunk_bytes):
+            yield GroupPiece(data=bytes(each[first : first + LIMITS.chunk_bytes]))
+
+
+def _parcel(pieces: Iterable[GroupPiece]) -> Parcel:
+    """Raises :class:`ComputeError` for a failure."""
+    rest = iter(pieces)
+    first = next(rest, GroupPiece(failure="the call has ended early"))
+    if first.failure:
+        raise ComputeError(first.failure, first.vnode)
+    contents = [bytearray(size) for size in first.sizes]
+    for each in contents:
+        at = 0
+        while at < len(each):
+            data = next(rest, GroupPiece()).data
+            if not 0 < len(data) <= len(each) - at:
+                raise ComputeError("the call has ended early")
+            each[at : at + len(data)] = data
+            at += len(data)
+    return first.head, contents

@@ -1,0 +1,486 @@
+"""Opens links, and chooses one if two peers connect to each other: the gRPC implementation of
+:class:`~dcnr.runtime.ports.Links`.
+
+If two peers connect to each other at the same time, the connection from the lower peer id is kept, and the state machines never see
+the other one. The lower peer lets the crossing connection wait for a moment and accepts it if its own one fails. The higher
+peer accepts the lower one's connection and drops its own. A connection that arrives while a link is open is only accepted if
+its sender knows that link, which shows that it has broken. Otherwise it crossed the opening of that link and is refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Coroutine
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+import grpc
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import DCNRError, ProtocolError, Refused, Unreachable, VersionMismatch, WireError
+from dcnr.ids import Incarnation, PeerId
+from dcnr.membership.allowance import Allowance
+from dcnr.membership.reachability import parse_relayed
+from dcnr.protocol.messages import Descriptor, Heartbeat, LineSpeed, Message
+from dcnr.runtime.ports import LinkEvents, TensorTable
+from dcnr.transport.grpc import transport
+from dcnr.transport.grpc.codec import from_proto, parse, to_proto
+from dcnr.transport.grpc.dial_back import DialBack
+from dcnr.transport.grpc.generated import link_pb2
+from dcnr.transport.grpc.link import Link, Pace, Partial, Terms
+from dcnr.transport.grpc.transport import BROKEN
+from dcnr.transport.grpc.tunnels import Tunnels
+from dcnr.transport.grpc.uplink import Uplink
+
+if TYPE_CHECKING:
+    from dcnr.transport.grpc.credentials import Security
+
+logger = logging.getLogger(__name__)
+
+METHOD = "/dcnr.v1.PNode/Link"
+_LINES_EVERY = 20
+"""Heartbeats. Lines hardly change."""
+
+
+class Stoppable(Protocol):
+    """The server, which ends together with the hub."""
+
+    async def stop(self, grace_s: float) -> None: ...
+
+
+@dataclass(slots=True, kw_only=True)
+class _Dial:
+    """An attempt to connect. ``superseded``: its outcome is ignored."""
+
+    call: Any = None
+    superseded: bool = False
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def supersede(self) -> None:
+        self.superseded = True
+        self.done.set()
+        if self.call is not None:
+            self.call.cancel()
+
+
+def check_versions(ours: Descriptor, theirs: Descriptor) -> None:
+    """Raises :class:`VersionMismatch` with both ranges if there is no common protocol version."""
+    if max(ours.version_min, theirs.version_min) > min(ours.version_max, theirs.version_max):
+        raise VersionMismatch(
+            f"{ours.role} {ours.peer} speaks protocol versions {ours.version_min} to {ours.version_max}, "
+            f"{theirs.role} {theirs.peer} speaks {theirs.version_min} to {theirs.version_max}: update the older one"
+        )
+
+
+class LinkHub:
+    """All links of this process, on one asyncio loop. ``descriptor.addresses`` may be set after the start of the server."""
+
+    def __init__(
+        self,
+        *,
+        descriptor: Descriptor,
+        table: TensorTable,
+        events: LinkEvents,
+        limits: Limits = LIMITS,
+        http_proxy: str = "",
+        security: Security | None = None,
+        pace: Pace | None = None,
+    ) -> None:
+        """``security``: of a member of a community; ``None`` = no encryption."""
+        self.descriptor = descriptor
+        self.limits = limits
+        self.security = security
+        self._pace = pace or Pace()
+        self.uplink = Uplink(limits)
+        self.channels: transport.Channels = security or transport.PlainChannels(limits, http_proxy)
+        self.tunnels = Tunnels(self.channels, limits)
+        self.dial_back = DialBack(descriptor.peer, self.channels, limits)
+        self.server: Stoppable | None = None
+        self.listen = ""
+        """Where the server listens, as ``HOST:PORT``."""
+        self.commands = ""
+        """Address for commands on this machine, if there is a separate one."""
+        self._table = table
+        self._events = events
+        self._links: dict[PeerId, Link] = {}
+        self._dials: dict[PeerId, _Dial] = {}
+        self._incarnations: dict[PeerId, Incarnation] = {}
+        self._previous: dict[PeerId, str] = {}
+        """Nonce of the newest link with each peer."""
+        self._begun: dict[PeerId, Partial] = {}
+        """Tensors that had begun to arrive when the newest link with a peer ended."""
+        self._flooders: dict[PeerId, float] = {}
+        """Peers that have sent too many frames, with the loop's time until which they get no link."""
+        self._tasks = transport.Tasks()
+        self._changes = 0
+        """State of the community for which the links were checked."""
+        self._stopped = False
+
+    # --- the port ------------------------------------------------------------------------------------------
+
+    def send(self, peer: PeerId, message: Message) -> None:
+        """See :class:`~dcnr.runtime.ports.Links`."""
+        link = self._links.get(peer)
+        if isinstance(message, Heartbeat) and message.sequence % _LINES_EVERY == 0:
+            message = replace(message, lines=self._lines())
+        if link is not None:
+            link.send(message)
+        if self.security is not None and self.security.community.changes != self._changes:
+            self._changes = self.security.community.changes
+            self._spawn(self._check_members(), "check members")
+
+    def _lines(self) -> tuple[LineSpeed, ...]:
+        lines = {peer: link.line for peer, link in self._links.items()} | {PeerId(""): self.uplink.measured}
+        return tuple(
+            LineSpeed(peer=peer, round_trip_s=line.round_trip_s, bytes_per_s=line.bytes_per_s, saturated=line.saturated)
+            for peer, line in lines.items()
+            if line.round_trip_s
+        )
+
+    async def _check_members(self) -> None:
+        """End the links to peers that the community has excluded."""
+        for link in list(self._links.values()):
+            try:
+                link.check()
+            except DCNRError as error:
+                link.end(str(error))
+            await asyncio.sleep(0)  # There may be thousands, and each takes 0.1 ms.
+
+    def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
+        """See :class:`~dcnr.runtime.ports.Links`. Has no effect if there is already a link or an attempt.
+
+        A link through a relay is replaced if one of the addresses is a direct one and answers.
+        """
+        if peer in self._links:
+            relayed = self._links[peer].relayed
+            addresses = tuple(a for a in addresses if relayed and parse_relayed(a) is None)
+        if not self._stopped and peer not in self._dials and (addresses or peer not in self._links):
+            dial = self._dials[peer] = _Dial()
+            self._spawn(self._dial(dial, peer, addresses), f"dial {peer}")
+
+    def close(self, peer: PeerId, reason: str) -> None:
+        """See :class:`~dcnr.runtime.ports.Links`. Also cancels a current attempt to connect."""
+        dial = self._dials.pop(peer, None)
+        if dial is not None:
+            dial.supersede()
+        link = self._links.get(peer)
+        if link is not None:
+            link.end(reason, tell=False)
+
+    async def stop(self) -> None:
+        """See :class:`~dcnr.runtime.ports.Links`. No more events are reported."""
+        self._stopped = True
+        for peer in (*self._dials, *self._links):
+            self.close(peer, "this process is stopping")
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=2 * self.limits.link_flush_s)
+        if self.server is not None:
+            await self.server.stop(self.limits.link_flush_s)
+        await self.tunnels.close()
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=self.limits.link_flush_s)
+
+    # --- connecting ----------------------------------------------------------------------------------------
+
+    async def _dial(self, dial: _Dial, peer: PeerId, addresses: tuple[str, ...]) -> None:
+        reasons: list[str] = []
+        here = [address for address in addresses if not self.tunnels.is_elsewhere(address)]
+        for address in sorted(here, key=self.tunnels.is_doubtful):
+            channel = None
+            try:
+                channel = await self.channels.open_channel(address, transport.message_bytes(self.limits))
+                link = await self._open(dial, peer, address, channel)
+                if link is not None:
+                    await self._run_dialled(link, dial.call)
+                    return
+            except DCNRError as error:
+                reasons.append(f"{address}: {error}")
+                self.channels.forget(address)
+            finally:
+                if dial.call is not None:
+                    dial.call.cancel()
+                if channel is not None:
+                    await channel.close()
+            if dial.superseded:
+                return
+        if self._dials.get(peer) is dial:
+            del self._dials[peer]
+            dial.done.set()
+            if peer not in self._links:
+                self._events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
+
+    async def _open(self, dial: _Dial, peer: PeerId, address: str, channel: Any) -> Link | None:
+        """The handshake of the connecting side; ``None`` if the attempt was superseded. Raises a :class:`DCNRError`."""
+        nonce = secrets.token_hex(16)
+        call = dial.call = channel.stream_stream(METHOD)()
+        timer = asyncio.get_running_loop().call_later(self.limits.dial_timeout_s, call.cancel)
+        # If a call is cancelled before it has started, a write never returns, but a read does.
+        begun = self._begun.get(peer)
+        writing = asyncio.ensure_future(call.write(self._hello(nonce, peer, begun)))
+        try:
+            data = await transport.read(call)
+        except BROKEN as error:
+            raise await _handshake_error(call) from error
+        except asyncio.CancelledError:
+            if transport.cancelled_from_outside():
+                raise
+            raise Unreachable(f"no answer within {self.limits.dial_timeout_s:g} s") from None
+        finally:
+            timer.cancel()
+            writing.cancel()
+            await asyncio.gather(writing, return_exceptions=True)
+        if dial.superseded:
+            return None
+        if data is transport.EOF:
+            raise Unreachable("the link was closed before its handshake")
+        hello = _parse_hello(data)
+        remote: Descriptor = from_proto(hello.descriptor)
+        if remote.peer != peer:
+            raise Refused(f"{remote.role} {remote.peer} answers there")
+        if self.security is not None:
+            self.security.check_server(address, remote)
+        check_versions(self.descriptor, remote)
+        self._check_incarnation(remote)
+        del self._dials[peer]
+        dial.done.set()
+        relayed = self._links.get(peer)
+        if relayed is not None:
+            relayed.end("a direct connection replaces the one through a relay", bye=False)
+        link = self._make(remote, nonce, call, _terms(hello, begun), dialled=True)
+        if self.security is not None:
+            link.check = partial(self.security.check_member, address)
+        through = parse_relayed(address)
+        if through is not None:
+            link.relayed = True
+            link.fell_silent = partial(self.tunnels.doubt, through[0])
+            logger.info("connected to %s %s through relay %s", remote.role, remote.peer, through[0])
+        self._up(link, address)
+        return link
+
+    async def _run_dialled(self, link: Link, call: Any) -> None:
+        reader, writer = map(self._tasks.own, link.start())
+        try:
+            await link.over()
+            # The server ends the call when it has read our last frame. Cancelling it at once could lose that frame.
+            await asyncio.wait({writer}, timeout=self.limits.link_flush_s)
+            # If the peer does not read, neither our writer nor the end of writing gets through. Then cancel the call.
+            if writer.done() and not call.done():
+                # The end of writing fails if the connection breaks meanwhile.
+                with contextlib.suppress(*BROKEN, TimeoutError):
+                    await asyncio.wait_for(call.done_writing(), self.limits.link_flush_s)
+                    await asyncio.wait({reader}, timeout=self.limits.link_flush_s)
+        finally:
+            call.cancel()
+            await asyncio.wait({reader, writer})
+
+    # --- accepting -----------------------------------------------------------------------------------------
+
+    async def serve(self, _requests: Any, context: Any) -> None:
+        """The handler of ``PNode.Link``."""
+        try:
+            if self.security is not None:
+                self.security.admit(context, "Link")
+            hello, remote = await self._greeted(context)
+            if self.security is not None:
+                # It may have been excluded while we waited for its first frame.
+                self.security.check_client(self.security.caller(context), remote)
+            await self._own_dial(remote.peer)
+            if self._stopped:
+                raise Refused("this process is stopping")
+            self._check_flooder(remote)
+            self._check_incarnation(remote)
+            self._check_crossing(hello, remote)
+        except Refused as error:
+            await context.abort(grpc.StatusCode.ALREADY_EXISTS, str(error))
+        except VersionMismatch as error:
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
+        except ProtocolError as error:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+        dial = self._dials.pop(remote.peer, None)
+        if dial is not None:
+            dial.supersede()
+        older = self._links.get(remote.peer)
+        if older is not None:
+            older.end("the peer has opened a newer link", bye=False)
+        begun = self._begun.get(remote.peer)
+        first = self._hello(hello.nonce, remote.peer, begun)
+        link = self._make(remote, hello.nonce, context, _terms(hello, begun), dialled=False, first=first)
+        if self.security is not None:
+            link.check = partial(self.security.admit, context, "Link")
+        # The last part of a way through a relay begins on this machine.
+        link.relayed = self.tunnels.attached > 0 and transport.is_local(context)
+        self._up(link, self._place_of(link, context))
+        _, writer = map(self._tasks.own, link.start())
+        try:
+            await link.over()
+            await asyncio.wait({writer}, timeout=self.limits.link_flush_s)
+        finally:
+            # gRPC cancels this handler when the dialler cancels its call. The reader returns once the call has
+            # ended, which it does with this handler.
+            link.end("the connection was lost", bye=False)
+
+    def _place_of(self, link: Link, context: Any) -> str:
+        """The address of a peer that has connected to this one. In a community, what a PNode says of itself has to be true."""
+        remote = link.remote
+        if self.security is None or remote.role == "orchestrator":
+            return remote.addresses[0] if remote.addresses else str(context.peer())
+        confirmed = () if link.relayed else self.dial_back.confirmed(remote.peer, remote.addresses, context)
+        return next((address for address in confirmed if "/" not in address), "")
+
+    async def _greeted(self, context: Any) -> tuple[link_pb2.Hello, Descriptor]:
+        """Read the peer's Hello. Raises :class:`ProtocolError` for other frames, and :class:`Refused` if it is for another peer."""
+        reading = self._spawn(context.read(), "handshake")
+        await asyncio.wait({reading}, timeout=self.limits.dial_timeout_s)
+        if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:
+            raise WireError("no Hello")
+        hello = _parse_hello(reading.result())
+        remote: Descriptor = from_proto(hello.descriptor)
+        if self._stopped:
+            raise Refused("this process is stopping")
+        if hello.expected != self.descriptor.peer or remote.peer == self.descriptor.peer:
+            raise Refused(f"this is {self.descriptor.role} {self.descriptor.peer}")
+        check_versions(self.descriptor, remote)
+        return hello, remote
+
+    async def _own_dial(self, peer: PeerId) -> None:
+        """If our own connection to ``peer`` has priority over this one, wait for it for a short time.
+
+        With an address behind a firewall, both would otherwise run into their timeouts.
+        """
+        dial = self._dials.get(peer)
+        if dial is not None and self.descriptor.peer < peer:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.limits.dial_timeout_s / 4):
+                    await dial.done.wait()
+
+    def _check_crossing(self, hello: link_pb2.Hello, remote: Descriptor) -> None:
+        link = self._links.get(remote.peer)
+        if (
+            link is not None
+            and link.dialled
+            and link.remote.incarnation == remote.incarnation
+            and hello.previous != link.nonce
+        ):
+            raise Refused("a link that was opened from here already exists")
+
+    # --- both ----------------------------------------------------------------------------------------------
+
+    def _hello(self, nonce: str, peer: PeerId, begun: Partial | None) -> bytes:
+        hello = link_pb2.Hello(
+            descriptor=to_proto(self.descriptor),
+            nonce=nonce,
+            expected=peer,
+            previous=self._previous.get(peer, ""),
+            says_alive=True,
+            takes_bundles=True,
+            begun=None if begun is None else to_proto(begun.frame),
+            begun_bytes=0 if begun is None else begun.offset,
+        )
+        return link_pb2.Frame(hello=hello).SerializeToString()
+
+    def _check_flooder(self, remote: Descriptor) -> None:
+        """Raises :class:`Refused` for a peer that has recently sent too many frames."""
+        left_s = self._flooders.get(remote.peer, 0.0) - asyncio.get_running_loop().time()
+        if left_s > 0:
+            raise Refused(f"{remote.role} {remote.peer} has sent too many frames: it gets a new link in {left_s:.0f} s")
+        self._flooders.pop(remote.peer, None)
+
+    def _check_incarnation(self, remote: Descriptor) -> None:
+        """Raises :class:`Refused` for an old incarnation. A newer one ends the links of the previous one."""
+        known = self._incarnations.get(remote.peer)
+        if known is not None and remote.incarnation.boot < known.boot:
+            raise Refused(
+                f"start {remote.incarnation.boot} of {remote.role} {remote.peer} is old: start {known.boot} is known"
+            )
+        if known is not None and remote.incarnation.boot == known.boot and remote.incarnation.nonce != known.nonce:
+            raise Refused(f"two processes run with the home of {remote.role} {remote.peer}")
+        self._incarnations[remote.peer] = remote.incarnation
+        link = self._links.get(remote.peer)
+        if link is not None and link.remote.incarnation != remote.incarnation:
+            link.end(f"the peer was started again (start {remote.incarnation.boot})", bye=False)
+
+    def _make(
+        self, remote: Descriptor, nonce: str, stream: Any, terms: Terms, *, dialled: bool, first: bytes | None = None
+    ) -> Link:
+        return Link(
+            remote=remote,
+            nonce=nonce,
+            dialled=dialled,
+            stream=stream,
+            table=self._table,
+            events=self._events,
+            limits=self.limits,
+            ended=self._down,
+            first=first,
+            terms=terms,
+            pace=self._pace,
+            allowance=self._allowance(),
+        )
+
+    def _allowance(self) -> Allowance | None:
+        """Peers of a network without identities are trusted."""
+        if self.security is None:
+            return None
+        now = asyncio.get_running_loop().time()
+        return Allowance(self.limits.frames_per_s, self.limits.frames_burst, now)
+
+    def _up(self, link: Link, address: str) -> None:
+        self._links[link.remote.peer] = link
+        begun = self._begun.pop(link.remote.peer, None)
+        if begun is not None and begun.forgetting is not None:
+            begun.forgetting.cancel()
+        self._previous[link.remote.peer] = link.nonce
+        self._events.link_up(link.remote.peer, link.remote.incarnation, link.remote.role, address)
+
+    def _down(self, link: Link, reason: str, tell: bool) -> None:
+        if link.flooded:
+            self._flooders[link.remote.peer] = asyncio.get_running_loop().time() + self.limits.flood_pause_s
+        if self._links.get(link.remote.peer) is link:
+            del self._links[link.remote.peer]
+            if tell and not self._stopped:
+                if link.begun is not None:
+                    self._begun[link.remote.peer] = link.begun
+                    loop = asyncio.get_running_loop()
+                    link.begun.forgetting = loop.call_later(
+                        self.limits.begun_kept_s, self._forget, link.remote.peer, link.begun
+                    )
+                self._events.link_down(link.remote.peer, reason)
+
+    def _forget(self, peer: PeerId, begun: Partial) -> None:
+        """Nobody came to send the rest of it."""
+        if self._begun.get(peer) is begun:
+            del self._begun[peer]
+
+    def _spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
+        return self._tasks.own(asyncio.create_task(work, name=name))
+
+
+def _parse_hello(data: bytes) -> link_pb2.Hello:
+    frame = parse(link_pb2.Frame, data)
+    if frame.WhichOneof("kind") != "hello" or not frame.hello.HasField("descriptor"):
+        raise WireError("the first frame is not a Hello")
+    return frame.hello
+
+
+def _terms(hello: link_pb2.Hello, here: Partial | None) -> Terms:
+    there = (hello.begun, hello.begun_bytes) if hello.HasField("begun") else None
+    return Terms(alive=hello.says_alive, bundles=hello.takes_bundles, here=here, there=there)
+
+
+async def _handshake_error(call: Any) -> DCNRError:
+    """The error after a failed read or write: the peer's refusal, or that it does not answer."""
+    call.cancel()
+    code, details = await call.code(), await call.details()
+    match code:
+        case grpc.StatusCode.FAILED_PRECONDITION:
+            return VersionMismatch(details)
+        case grpc.StatusCode.ALREADY_EXISTS:
+            return Refused(details)
+        case grpc.StatusCode.INVALID_ARGUMENT:
+            return WireError(details)
+        case _:
+            return Unreachable(details)

@@ -1,0 +1,263 @@
+"""Keeps a process reachable: finds out whether others can connect to it, and otherwise waits for them at relays."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+
+import psutil
+
+from dcnr.errors import DCNRError, Unreachable
+from dcnr.ids import PeerId
+from dcnr.membership.reachability import Answer, Findings, PortMapping, Verdict, choose_relays, judge
+from dcnr.transport.grpc.dial_back import ask
+from dcnr.transport.grpc.links import LinkHub
+
+MapPort = Callable[[str, int], Awaitable[PortMapping]]
+"""Asks the router to pass connections on to a port of this machine's address."""
+
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "[::]": "127.0.0.1"}
+"""A server at all addresses is also at these."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class _Relay:
+    """A relay that is used or was lost."""
+
+    task: asyncio.Task[None] | None = None
+    ready: bool = False
+    reason: str = ""
+    retry_at: float = 0.0
+    pause_s: float
+
+
+class Reach:
+    """``hub`` must have its server, which listens at ``server``. ``orchestrators`` gives the addresses at which to ask.
+
+    ``report`` is called with every new result. ``announce`` is called when ``hub.descriptor`` has new addresses; it may raise
+    :class:`DCNRError`, and is then called again. ``map_port`` ``None``: the router is not asked.
+    """
+
+    def __init__(
+        self,
+        *,
+        hub: LinkHub,
+        server: str,
+        orchestrators: Callable[[], Sequence[str]],
+        report: Callable[[Verdict], None],
+        announce: Callable[[], Awaitable[None]],
+        map_port: MapPort | None = None,
+        only_confirmed: bool,
+    ) -> None:
+        host, _, port = server.rpartition(":")
+        self._hub = hub
+        self._limits = hub.limits
+        self._server = f"{_LOOPBACK.get(host, host)}:{port}"
+        """Where the last part of a way through a relay ends."""
+        self._orchestrators = orchestrators
+        self._report = report
+        self._announce = announce
+        self._map_port = map_port
+        self._found = Findings(
+            peer=hub.descriptor.peer,
+            port=int(port),
+            configured=hub.descriptor.addresses,
+            only_confirmed=only_confirmed,
+        )
+        self._relays: dict[str, _Relay] = {}
+        self._names: dict[str, PeerId] = {}
+        """Who has answered at an address."""
+        self._lock = asyncio.Lock()
+        """Held during a check."""
+        self._begun = asyncio.Event()
+        """Set after the first check."""
+        self._check_at = 0.0
+        """When the next check is due, in seconds of the loop."""
+        self._map_at = 0.0
+        """The same for the router."""
+        self._changed = asyncio.Event()
+        """Set when a relay can be used or was lost."""
+        self._verdict: Verdict | None = None
+        self._announced: tuple[frozenset[str], tuple[str, ...]] | None = None
+
+    async def ready(self, orchestrator: str) -> None:
+        """Wait for the first result, for which the orchestrator at this address is asked. It must know where others reach this
+        process before it hands out work. Later calls say that it is back."""
+        if self._found.answers:
+            # It may be a relay, and other relays may have been away together with it.
+            for relay in self._relays.values():
+                relay.retry_at, relay.pause_s = 0.0, self._limits.relay_retry_first_s
+            self._changed.set()
+            return
+        async with self._lock:
+            if not self._found.answers:
+                await self._check([orchestrator])
+                # Other orchestrators and the router are asked while this one already knows enough.
+                self._check_at = 0.0
+                self._announced = self._known_relays, self._addresses
+                self._hub.descriptor = replace(self._hub.descriptor, addresses=self._addresses)
+                self._begun.set()
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        loop = asyncio.get_running_loop()
+        try:
+            await self._begun.wait()
+            machine = _own_addresses()
+            while True:
+                self._changed.clear()
+                async with self._lock:
+                    if machine != _own_addresses() or loop.time() >= self._check_at:
+                        machine = _own_addresses()
+                        await self._check(self._orchestrators())
+                    else:
+                        await self._use_relays()
+                    await self._tell()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._pause_s()):
+                        await self._changed.wait()
+        finally:
+            tasks = [relay.task for relay in self._relays.values() if relay.task is not None]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _pause_s(self) -> float:
+        now = asyncio.get_running_loop().time()
+        retries = [r.retry_at - now for r in self._relays.values() if r.task is None and r.retry_at > now]
+        return min([self._limits.reach_look_s, *retries])
+
+    # --- direct connections --------------------------------------------------------------------------------
+
+    async def _check(self, orchestrators: Sequence[str]) -> None:
+        found = self._found
+        ports = [found.port]
+        if found.mapping is not None and found.mapping.port not in (0, found.port):
+            ports.append(found.mapping.port)
+        found = await self._ask(found, orchestrators, ports)
+        near = next((answer.near for answer in found.behind_router if answer.near), "")
+        now = asyncio.get_running_loop().time()
+        if self._map_port is not None and near and self._begun.is_set() and now >= self._map_at:
+            self._map_at = now + self._limits.reach_interval_s
+            mapping = await self._map_port(near, found.port)
+            found = replace(found, mapping=mapping)
+            if mapping.port and not found.direct:
+                found = await self._ask(found, orchestrators, [mapping.port])
+        self._found = found
+        self._hub.tunnels.networks = found.networks
+        await self._use_relays()
+
+    async def _ask(self, found: Findings, orchestrators: Sequence[str], ports: Sequence[int]) -> Findings:
+        """Ask others to connect to these ports."""
+        asked = orchestrators[: self._limits.reach_asked]
+        answers: list[Answer] = []
+        problem = "no orchestrator has answered yet"
+        attempts = (ask(self._hub.channels, address, found.peer, ports, self._limits) for address in asked)
+        again_s = self._limits.reach_look_s
+        for address, result in zip(asked, await asyncio.gather(*attempts, return_exceptions=True), strict=True):
+            if isinstance(result, Answer):
+                answers.append(result)
+                self._names[address] = result.peer
+                if not result.seen:
+                    problem = f"the orchestrator at {address} is on this machine, so it cannot say how others reach it"
+            elif isinstance(result, DCNRError):
+                problem = f"{address}: {result}"
+            else:
+                raise result
+            if not isinstance(result, Unreachable):
+                again_s = self._limits.reach_interval_s
+        self._check_at = asyncio.get_running_loop().time() + again_s
+        # If nobody answers, nothing is known to have changed.
+        return replace(found, answers=tuple(answers) or found.answers, not_asked=problem)
+
+    # --- relays --------------------------------------------------------------------------------------------
+
+    async def _use_relays(self) -> None:
+        """Wait at as many relays as needed, and leave them when others can connect directly."""
+        loop, found = asyncio.get_running_loop(), self._found
+        if not found.needs_relay:
+            for relay in self._relays.values():
+                if relay.task is not None:
+                    relay.task.cancel()
+            self._relays.clear()
+        volunteers = {relay for answer in found.answers for relay in answer.relays}
+        while found.needs_relay:
+            used = [address for address, relay in self._relays.items() if relay.task is not None]
+            # One address of each orchestrator: those with both versions of IP were asked twice.
+            one = {answer.peer: answer.by for answer in reversed(found.answers)}
+            orchestrators = (one | {self._names[a]: a for a in used if self._names.get(a) in one}).values()
+            lost = [address for address, relay in self._relays.items() if relay.retry_at > loop.time()]
+            missing = self._limits.relays - len(used)
+            for address in choose_relays(found.peer, volunteers, orchestrators, (*used, *lost), missing):
+                self._wait_at(address)
+            if all(relay.ready for relay in self._relays.values() if relay.task is not None):
+                break
+            self._changed.clear()
+            await self._changed.wait()
+        ready = {address for address, relay in self._relays.items() if relay.ready}
+        ranked = choose_relays(found.peer, ready & volunteers, ready, (), len(ready))
+        reasons = {address: relay.reason for address, relay in self._relays.items() if relay.task is None}
+        names = {address: peer for address, peer in self._names.items() if address not in volunteers}
+        self._found = replace(found, relays=ranked, names=names, lost=reasons)
+        if found.refused:  # A better way may open.
+            self._check_at = min(self._check_at, loop.time() + self._limits.reach_again_s)
+
+    def _wait_at(self, address: str) -> None:
+        relay = self._relays.setdefault(address, _Relay(pause_s=self._limits.relay_retry_first_s))
+        if relay.task is None:
+            relay.task = asyncio.create_task(self._stay(address, relay), name=f"relay {address}")
+
+    async def _stay(self, address: str, relay: _Relay) -> None:
+        def ready() -> None:
+            relay.ready, relay.pause_s = True, self._limits.relay_retry_first_s
+            self._changed.set()
+
+        try:
+            await self._hub.tunnels.attach(address, self._found.peer, self._server, ready)
+            relay.reason = "it has ended the connection"
+        except DCNRError as error:
+            relay.reason = str(error)
+        relay.task, relay.ready = None, False
+        relay.retry_at = asyncio.get_running_loop().time() + relay.pause_s
+        relay.pause_s = min(2 * relay.pause_s, self._limits.relay_retry_most_s)
+        self._changed.set()
+
+    @property
+    def _addresses(self) -> tuple[str, ...]:
+        """What to announce. The best ones come first."""
+        return self._found.addresses[: self._limits.addresses_most]
+
+    @property
+    def _known_relays(self) -> frozenset[str]:
+        """Those of our relays that orchestrators know. They ignore addresses at others: one that has started again must be told once
+        more when the relay is back there."""
+        return frozenset(relay for answer in self._found.answers for relay in answer.relays) & set(self._found.relays)
+
+    # --- the result ----------------------------------------------------------------------------------------
+
+    async def _tell(self) -> None:
+        verdict, addresses = judge(self._found), self._addresses
+        if verdict != self._verdict:
+            if self._verdict is None or verdict.state != self._verdict.state:
+                logger.info("%s: %s", verdict.state, verdict.reason)
+            self._verdict = verdict
+            self._report(verdict)
+        state = self._known_relays, addresses
+        if state != self._announced:
+            self._hub.descriptor = replace(self._hub.descriptor, addresses=addresses)
+            try:
+                await self._announce()
+            except DCNRError as error:
+                logger.info("the new addresses %s could not be announced yet: %s", " ".join(addresses), error)
+            else:
+                self._announced = state
+
+
+def _own_addresses() -> frozenset[str]:
+    """All addresses of this machine. Another set means another network."""
+    return frozenset(place.address for places in psutil.net_if_addrs().values() for place in places)

@@ -1,0 +1,108 @@
+"""Downloads from PNodes: both ends of ``Data.ReadObject``.
+
+The reader answers every piece. So the sender can limit what is in transfer (:mod:`dcnr.transport.grpc.uplink`), and each of many readers
+on a slow line gets a piece before it would take the sender for lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from typing import Any
+
+from dcnr.config import Limits
+from dcnr.errors import Unreachable, WireError
+from dcnr.runtime.ports import ObjectService
+from dcnr.transport.grpc import transport
+from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.transport import BROKEN
+from dcnr.transport.grpc.uplink import Transit, Uplink
+
+
+class Answers:
+    """What the reader writes: ``request``, and then how many bytes it has."""
+
+    def __init__(self, request: Any) -> None:
+        self._request = request
+        self._position: int = request.start
+        self._changed = asyncio.Event()
+        self._over = False
+
+    def read(self, size: int) -> None:
+        """So many more bytes have arrived."""
+        if size:
+            self._position += size
+            self._changed.set()
+
+    def close(self) -> None:
+        self._over = True
+        self._changed.set()
+
+    async def messages(self) -> AsyncIterator[Any]:
+        yield self._request
+        while await self._changed.wait() and not self._over:
+            self._changed.clear()
+            yield services_pb2.GetObject(start=self._position)
+
+
+async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGenerator[bytes, None]]:
+    """The size and the chunks for a ``GetObject``. Raises :class:`WireError` if its start is not in the object."""
+    if request.start < 0:
+        raise WireError(f"{request.key}: expected a start of at least 0, found {request.start}")
+    size, chunks = await data.get_object(request.key, request.token, request.start)
+    if request.start > size:
+        await chunks.aclose()
+        raise WireError(f"{request.key}: it has {size} bytes and cannot start at {request.start}")
+    return size, chunks
+
+
+async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _requests: Any, context: Any) -> None:
+    """The handler of ``Data.ReadObject``."""
+    request = await transport.read(context)
+    if request is transport.EOF:
+        return
+    size, chunks = await open_object(data, request)
+    transit = Transit(limits, uplink)
+    sent = arrived = request.start
+
+    async def write() -> None:
+        nonlocal sent
+        await context.write(services_pb2.DataChunk(size=size, start=request.start))
+        async for chunk in chunks:
+            rest = memoryview(chunk)
+            while rest:
+                piece = rest[: transit.piece_bytes()]
+                rest = rest[len(piece) :]
+                await transit.begin(len(piece), last=False)
+                sent += len(piece)
+                await context.write(services_pb2.DataChunk(data=bytes(piece)))
+
+    async def listen() -> None:
+        """Ends with the call at the latest, and is never cancelled."""
+        nonlocal arrived
+        with contextlib.suppress(asyncio.CancelledError, *BROKEN):
+            while arrived < size and (answer := await context.read()) is not transport.EOF:
+                more = max(0, min(answer.start, sent) - arrived)
+                arrived += more
+                transit.arrived(more)
+
+    async with aclosing(chunks):
+        writing = asyncio.create_task(write(), name=f"send {request.key}")
+        listening = asyncio.create_task(listen(), name=f"answers for {request.key}")
+        try:
+            async with asyncio.timeout(limits.transfer_timeout_s + size / limits.upload_least_bytes_per_s):
+                await asyncio.wait({writing, listening}, return_when=asyncio.FIRST_COMPLETED)
+                if writing.done() or arrived == size:
+                    await writing
+                    await asyncio.wait({listening})
+        except TimeoutError as error:
+            raise Unreachable(f"{request.key}: the download took too long") from error
+        except BROKEN:
+            return
+        finally:
+            writing.cancel()
+            transit.lost(sent - arrived)
+            arrived = sent
+            await asyncio.gather(writing, return_exceptions=True)

@@ -1,0 +1,543 @@
+"""The gRPC server of a process. Services are bound from their descriptors, method by method."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import ipaddress
+import logging
+import socket
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import grpc
+import psutil
+from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.message_factory import GetMessageClass
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from dcnr.config import Limits
+from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
+from dcnr.machine import Instant
+from dcnr.membership.community import NO_COMMUNITY
+from dcnr.membership.connection import Pieces
+from dcnr.membership.reachability import join_address
+from dcnr.protocol.messages import Refusal, Register
+from dcnr.runtime.ports import Answers, ClientCalls, DataService, ObjectService
+from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.codec import from_proto, to_proto
+from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
+from dcnr.transport.grpc.generated import link_pb2, messages_pb2, services_pb2
+from dcnr.transport.grpc.links import LinkHub, check_versions
+from dcnr.transport.grpc.reads import open_object, serve_read
+from dcnr.transport.grpc.relay import SERVICE as RELAY
+from dcnr.transport.grpc.relay import Relay
+from dcnr.transport.grpc.uplink import Uplink
+from dcnr.transport.grpc.uploads import Receiver
+
+if TYPE_CHECKING:
+    from dcnr.transport.grpc.credentials import Security
+
+_LINK = link_pb2.DESCRIPTOR.services_by_name["PNode"]
+_MEMBERSHIP = services_pb2.DESCRIPTOR.services_by_name["Membership"]
+_ORCHESTRATOR = services_pb2.DESCRIPTOR.services_by_name["Orchestrator"]
+_DATA = services_pb2.DESCRIPTOR.services_by_name["Data"]
+_SERVING = services_pb2.DESCRIPTOR.services_by_name["Serving"]
+
+logger = logging.getLogger(__name__)
+
+_EVERY = {"0.0.0.0": (socket.AF_INET,), "[::]": (socket.AF_INET, socket.AF_INET6)}
+"""Hosts that stand for every address of this machine, with the kinds of addresses."""
+_ADDRESSES_INTERVAL_S = 5.0
+"""Pause between searches for new addresses of this machine."""
+_ATTEMPTS = 20
+"""So many ports are tried if any free one may be used."""
+
+
+class Server:
+    """A running server. ``address`` contains the actual port."""
+
+    def __init__(self, server: Any, address: str, relay: Relay | None = None) -> None:
+        self.address = address
+        self._relay = relay
+        self._servers = [server]
+        self._following: asyncio.Task[None] | None = None
+
+    def follow(self, make: Callable[[], Any], listen: str, addresses: list[str], port: int, credentials: Any) -> None:
+        """Also listen on addresses that the machine gets later, for example because its network starts after this process.
+
+        ``addresses``: those where it listens already.
+        """
+        self._following = asyncio.create_task(self._follow(make, listen, set(addresses), port, credentials))
+
+    async def _follow(self, make: Callable[[], Any], listen: str, known: set[str], port: int, credentials: Any) -> None:
+        while True:
+            await asyncio.sleep(_ADDRESSES_INTERVAL_S)
+            for address in _own_addresses(parse_address(listen)[0]):
+                if address in known or not _is_free(address, 0):
+                    continue
+                known.add(address)
+                server = make()  # A running one accepts no calls at an address that is added.
+                try:
+                    _add(server, listen, address, port, credentials)
+                except DCNRError as error:
+                    logger.warning("%s", error)
+                    continue
+                self._servers.append(server)
+                await server.start()
+                logger.info("also listening on %s", join_address(address, port))
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls, and end running ones within ``grace_s``. May be called again."""
+        if self._following is not None:
+            self._following.cancel()
+            await asyncio.wait({self._following})
+        if self._relay is not None:
+            self._relay.close()
+        await asyncio.gather(*(server.stop(grace_s) for server in self._servers))
+
+
+def parse_address(address: str) -> tuple[str, int]:
+    """Split ``host:port`` (also ``[::1]:50050``). Raises :class:`UsageError` for an invalid address.
+
+    gRPC itself would accept port 99999 and listen on another one.
+    """
+    host, colon, port = address.rpartition(":")
+    if not colon or not host or not port.isdecimal() or int(port) > 65535:
+        raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
+    return host, int(port)
+
+
+def _everybody(_context: Any, _call: str) -> None:
+    """Does not ask who calls: everybody may do everything."""
+
+
+async def serve(
+    listen: str,
+    hub: LinkHub,
+    calls: ClientCalls | None,
+    data: DataService | None,
+    objects: ObjectService | None = None,
+    commands: str = "",
+    relay: Relay | None = None,
+    answers: Answers | None = None,
+) -> Server:
+    """Serve the link and the given services on ``listen`` (port 0 = a free one). Raises :class:`AddressInUse`.
+
+    Sets ``hub.descriptor.addresses`` to the actual address if it is empty. In a community the connections are encrypted, except
+    those to ``commands``, a loopback address for commands on this machine.
+    """
+    host, port = parse_address(listen)
+    security = hub.security
+    admit = _everybody if security is None else security.admit
+    options = transport.server_options(hub.limits)
+    if data is not None or objects is not None:
+        options += transport.upload_options(hub.limits)
+    services = [_LINK]
+    handlers = [_link_handler(hub)]
+    membership = {} if security is None and calls is None else {"Introduce": _introduce(security)}
+    if calls is not None:
+        membership |= {"Register": _register(hub, calls), "Join": _join(hub, calls)}
+        services.append(_ORCHESTRATOR)
+        methods = {method.name: _call(calls, method) for method in _ORCHESTRATOR.methods}
+        handlers.append(_handler(_ORCHESTRATOR, methods, admit))
+    if membership:
+        services.append(_MEMBERSHIP)
+        # Who asks a server for its identity cannot prove anything to it yet. The others check the caller themselves.
+        handlers.append(_handler(_MEMBERSHIP, membership, _everybody))
+    if data is not None:
+        services.append(_DATA)
+        methods = {**_dataset_methods(data, hub.limits), **_object_methods(data, hub.limits, admit)}
+        handlers.append(_handler(_DATA, methods, admit))
+    elif objects is not None:
+        services.append(_DATA)
+        handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink), admit))
+    if answers is not None:
+        services.append(_SERVING)
+        handlers.append(_handler(_SERVING, {"Answer": _answer(answers)}, admit))
+    services.append(REACHABILITY)
+    handlers.append(_handler(REACHABILITY, hub.dial_back.methods, admit))
+    if relay is not None:
+        services.append(RELAY)
+        handlers.append(relay.handler(admit, security))
+    checks = health.aio.HealthServicer()  # type: ignore[attr-defined]
+    names = [service.full_name for service in services] + [health.SERVICE_NAME]
+
+    def make() -> Any:
+        server = grpc.aio.server(options=options)
+        server.add_generic_rpc_handlers(tuple(handlers))
+        health_pb2_grpc.add_HealthServicer_to_server(checks, server)
+        reflection.enable_server_reflection((*names, reflection.SERVICE_NAME), server)
+        return server
+
+    credentials = None if security is None else security.server_credentials()
+    found = addresses = await _resolve(listen, host, port)
+    if commands and host in _EVERY:
+        # Loopback is for commands. A machine without a network has no other address yet.
+        addresses = [a for a in found if not ipaddress.ip_address(a).is_loopback]
+    server, bound = await _bound(make, listen, addresses, port, credentials)
+    if commands:
+        near, asked = parse_address(commands)
+        hub.commands = f"{near}:{_add(server, commands, near, asked)}"
+    for name in ("", *names):
+        await checks.set(name, health_pb2.HealthCheckResponse.SERVING)
+    await server.start()
+    address = hub.listen = f"{host}:{bound}"
+    if not hub.descriptor.addresses:
+        announced = [address]
+        if security is not None and host in _EVERY:
+            # Others may not know this machine's name, and here it may be the name of a loopback address.
+            beyond = [a for a in addresses if not ipaddress.ip_address(a).is_loopback]
+            announced = [join_address(a, bound) for a in beyond or addresses][: hub.limits.addresses_most] or announced
+        hub.descriptor = replace(hub.descriptor, addresses=tuple(announced))
+    hub.server = bound_server = Server(server, address, relay)
+    if host in _EVERY:
+        bound_server.follow(make, listen, found, bound, credentials)
+    return bound_server
+
+
+# --- addresses ---------------------------------------------------------------------------------------------
+
+
+async def _resolve(listen: str, host: str, port: int) -> list[str]:
+    """The addresses of this machine for ``host``. The server binds each of them separately.
+
+    gRPC would also bind all IPv6 addresses for 0.0.0.0, and would accept a name if only one of its addresses is free.
+    """
+    if host in _EVERY:
+        found = _own_addresses(host)
+    else:
+        try:
+            names = await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
+        except socket.gaierror as error:
+            raise UsageError(f"cannot listen on {listen}: {host} is not a known name or address") from error
+        found = [str(where[0]) for *_, where in names]
+    usable = [address for address in dict.fromkeys(found) if _is_free(address, 0)]
+    if not usable:
+        raise UsageError(f"cannot listen on {listen}: {host} is not an address of this machine")
+    return usable
+
+
+def _own_addresses(host: str) -> list[str]:
+    """All addresses of this machine for which ``host`` stands. Those that are only valid on one line are left out."""
+    places = [place for interface in psutil.net_if_addrs().values() for place in interface]
+    return [place.address for place in places if place.family in _EVERY[host] and "%" not in place.address]
+
+
+def _bind(address: str, port: int) -> None:
+    """Bind a socket and close it again. Raises ``OSError``."""
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind((address, port))
+
+
+def _is_free(address: str, port: int) -> bool:
+    try:
+        _bind(address, port)
+    except OSError:
+        return False
+    return True
+
+
+async def _bound(
+    make: Callable[[], Any], listen: str, addresses: list[str], port: int, credentials: Any
+) -> tuple[Any, int]:
+    """A new server that is bound to all addresses, and its port.
+
+    For port 0 the system chooses one at the first address. If it is in use at another one, this is repeated.
+    """
+    attempts = 1 if port else _ATTEMPTS
+    while True:
+        server, chosen = make(), port
+        try:
+            for address in addresses:
+                chosen = _add(server, listen, address, chosen, credentials)
+        except AddressInUse:
+            # gRPC only releases the ports of a server that was started.
+            await server.start()
+            await server.stop(None)
+            attempts -= 1
+            if not attempts:
+                raise
+        else:
+            return server, chosen
+
+
+def _add(server: Any, listen: str, address: str, port: int, credentials: Any = None) -> int:
+    """Bind a server to an address, without encryption if there are no ``credentials``. Returns its port."""
+    if port:
+        _check_free(listen, address, port)
+    where = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    try:
+        if credentials is not None:
+            return int(server.add_secure_port(where, credentials))
+        return int(server.add_insecure_port(where))
+    except RuntimeError as error:
+        raise _in_use(listen, address, port) from error
+
+
+def _check_free(listen: str, address: str, port: int) -> None:
+    try:
+        _bind(address, port)
+    except PermissionError as error:
+        raise UsageError(f"cannot listen on {listen}: ports below 1024 require root rights") from error
+    except OSError as error:
+        raise _in_use(listen, address, port) from error
+
+
+def _in_use(listen: str, address: str, port: int) -> AddressInUse:
+    where = "" if listen.startswith(address) else f" of {address}"
+    return AddressInUse(f"cannot listen on {listen}: another program uses port {port}{where}")
+
+
+def _link_handler(hub: LinkHub) -> Any:
+    # Without serializers the handler receives bytes, so that a malformed message ends one link with a reason.
+    return grpc.method_handlers_generic_handler(
+        _LINK.full_name, {"Link": grpc.stream_stream_rpc_method_handler(hub.serve)}
+    )
+
+
+def _handler(service: ServiceDescriptor, methods: dict[str, Callable[..., Any]], admit: status.Admit) -> Any:
+    """A service whose methods receive and return protobuf messages. Errors become gRPC statuses."""
+    makers = {
+        (False, False): grpc.unary_unary_rpc_method_handler,
+        (False, True): grpc.unary_stream_rpc_method_handler,
+        (True, False): grpc.stream_unary_rpc_method_handler,
+        (True, True): grpc.stream_stream_rpc_method_handler,
+    }
+    guards: dict[tuple[bool, bool], Callable[[Any, status.Admit, str], Any]] = {
+        (False, False): status.guarded,
+        (False, True): _guarded_stream,
+        (True, False): status.guarded,
+        (True, True): status.guarded,  # Its other errors are messages.
+    }
+    return grpc.method_handlers_generic_handler(
+        service.full_name,
+        {
+            method.name: makers[method.client_streaming, method.server_streaming](
+                guards[method.client_streaming, method.server_streaming](methods[method.name], admit, method.name),
+                request_deserializer=GetMessageClass(method.input_type).FromString,
+                response_serializer=GetMessageClass(method.output_type).SerializeToString,
+            )
+            for method in service.methods
+            if method.name in methods
+        },
+    )
+
+
+def _guarded_stream(
+    work: Callable[[Any], AsyncIterator[Any]], admit: status.Admit, call: str
+) -> Callable[[Any, Any], AsyncIterator[Any]]:
+    async def handler(request: Any, context: Any) -> AsyncIterator[Any]:
+        replies = work(request)
+        try:
+            admit(context, call)
+            async for reply in replies:
+                yield reply
+        except DCNRError as error:
+            await status.abort(context, error)
+        finally:
+            await replies.aclose()  # type: ignore[attr-defined]
+
+    return handler
+
+
+# --- membership and orchestrator: messages for the state machine -------------------------------------------
+
+
+def _register(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[Any]]:
+    async def handler(request: messages_pb2.Register, context: Any) -> Any:
+        register: Register = from_proto(request)
+        check_versions(hub.descriptor, register.descriptor)
+        if hub.security is not None:
+            caller = hub.security.admit(context, "Register")
+            hub.security.check_client(caller, register.descriptor)
+            peer, addresses = register.descriptor.peer, register.descriptor.addresses
+            known = hub.dial_back.confirmed(peer, addresses, context)
+            register = replace(register, descriptor=replace(register.descriptor, addresses=known))
+        return _reply(await calls.call(register, local=transport.is_local(context)))
+
+    return handler
+
+
+def _introduce(security: Security | None) -> Callable[[Any, Any], Awaitable[Any]]:
+    async def handler(_request: messages_pb2.Introduce, _context: Any) -> Any:
+        if security is None:
+            raise UsageError(NO_COMMUNITY)
+        return to_proto(security.introduction())
+
+    return handler
+
+
+def _join(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[Any]]:
+    async def handler(request: messages_pb2.Join, context: Any) -> Any:
+        if hub.security is None:
+            raise Refused("this network has no community to join: use `dcnr pnode --bootstrap HOST:PORT`")
+        caller = hub.security.caller(context)
+        return _reply(await calls.call(replace(from_proto(request), peer=caller.peer, key=caller.key)))
+
+    return handler
+
+
+def _call(calls: ClientCalls, method: Any) -> Callable[..., Any]:
+    async def unary(request: Any, _context: Any) -> Any:
+        return _reply(await calls.call(from_proto(request)))
+
+    async def stream(request: Any) -> AsyncIterator[Any]:
+        replies = calls.stream(from_proto(request))
+        try:
+            async for reply in replies:
+                yield _reply(reply)
+        finally:
+            close = getattr(replies, "aclose", None)
+            if close is not None:
+                await close()
+
+    return stream if method.server_streaming else unary
+
+
+def _reply(message: Any) -> Any:
+    if isinstance(message, Refusal):
+        raise status.make_error(message.kind, message.reason)
+    return to_proto(message)
+
+
+def _answer(answers: Answers) -> Callable[[Any], AsyncIterator[Any]]:
+    async def answer(request: messages_pb2.Ask) -> AsyncIterator[Any]:
+        ask, tokens = from_proto(request), list[int]()
+        async with aclosing(answers.ask(ask, request.SerializeToString())) as parts:
+            async for part in parts:
+                answered = messages_pb2.Answered.FromString(part)
+                tokens += answered.tokens
+                if answered.finish and tokens and (receipt := answers.receipt(ask, tokens)) is not None:
+                    answered.receipt.append(to_proto(receipt))
+                yield answered
+
+    return answer
+
+
+# --- data --------------------------------------------------------------------------------------------------
+
+
+def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..., Any]]:
+    async def create_dataset(request: services_pb2.CreateDataset, _context: Any) -> Any:
+        return services_pb2.DatasetCreated(dataset=await data.create_dataset(request.manifest))
+
+    async def get_dataset(request: services_pb2.GetDataset, _context: Any) -> Any:
+        dataset, manifest = await data.get_dataset(request.name)
+        return services_pb2.DatasetManifest(dataset=dataset, manifest=manifest)
+
+    async def list_datasets(_request: services_pb2.ListDatasets) -> AsyncIterator[Any]:
+        for dataset, manifest in await data.list_datasets():
+            yield services_pb2.DatasetManifest(dataset=dataset, manifest=manifest)
+
+    async def delete_dataset(request: services_pb2.DeleteDataset, _context: Any) -> Any:
+        return services_pb2.DatasetDeleted(dataset=await data.delete_dataset(request.name))
+
+    async def get_evidence(request: services_pb2.GetEvidence, _context: Any) -> Any:
+        return services_pb2.EvidenceDescription(description=await data.get_evidence(request.name))
+
+    async def get_rows(request: messages_pb2.RowsRef) -> AsyncIterator[Any]:
+        pieces = _new_pieces(limits)
+        for column in await data.rows(from_proto(request)):
+            content = memoryview(column.data).cast("B")
+            digest = await asyncio.to_thread(lambda held: hashlib.sha256(held).hexdigest(), content)
+            header = messages_pb2.Tensor(shape=column.shape, dtype=column.dtype, digest=digest)
+            chunk = services_pb2.RowsChunk(column=column.name, tensor=header, size=len(content))
+            for piece in _pieces(content, pieces):
+                chunk.data = piece
+                yield chunk
+                chunk = services_pb2.RowsChunk()
+
+    return {
+        "CreateDataset": create_dataset,
+        "GetDataset": get_dataset,
+        "ListDatasets": list_datasets,
+        "DeleteDataset": delete_dataset,
+        "GetEvidence": get_evidence,
+        "GetRows": get_rows,
+    }
+
+
+def _object_methods(
+    data: ObjectService, limits: Limits, admit: status.Admit, uplink: Uplink | None = None
+) -> dict[str, Callable[..., Any]]:
+    """``uplink``: of a PNode; ``None`` for an orchestrator."""
+
+    def check(context: Any, key: str) -> None:
+        """Objects of sessions have tokens. Who may add datasets may upload their shards."""
+        if key.startswith("datasets/"):
+            admit(context, "CreateDataset")
+
+    async def put_object(_requests: Any, context: Any) -> Any:
+        first = await transport.read(context)
+        if first is transport.EOF or not first.key:
+            raise WireError("an upload must start with its key")
+        check(context, first.key)
+        if not 0 <= first.size <= limits.object_bytes:
+            raise WireError(f"{first.key}: {first.size} bytes announced, at most {limits.object_bytes} are allowed")
+        async with aclosing(_uploaded(first, context)) as chunks:
+            try:
+                await data.put_object(first.key, first.token, chunks)
+            except DCNRError:
+                await _read_rest(chunks)
+                raise
+            await _read_rest(chunks)
+        return services_pb2.ObjectStored()
+
+    async def get_object(request: services_pb2.GetObject) -> AsyncIterator[Any]:
+        if request.signed and (signed := await data.signed_object(request.key, request.token)) is not None:
+            yield services_pb2.DataChunk(size=signed[0], url=signed[1])
+            return
+        size, chunks = await open_object(data, request)
+        pieces = _new_pieces(limits)
+        async with aclosing(chunks):
+            yield services_pb2.DataChunk(size=size, start=request.start)
+            async for chunk in chunks:
+                for piece in _pieces(memoryview(chunk), pieces):
+                    yield services_pb2.DataChunk(data=piece)
+
+    receiver = Receiver(data, limits, check, patient=uplink is not None)
+    methods: dict[str, Callable[..., Any]] = {
+        "PutObject": put_object,
+        "SendObject": receiver.serve,
+        "GetObject": get_object,
+    }
+    return methods if uplink is None else methods | {"ReadObject": partial(serve_read, data, limits, uplink)}
+
+
+async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes, None]:
+    """The bytes of an upload after ``first``. Raises :class:`WireError` if their number differs from the announced one."""
+    chunk, size = first, 0
+    while chunk is not transport.EOF:
+        size += len(chunk.data)
+        if size > first.size:
+            raise WireError(f"{first.key}: more than the {first.size} bytes announced")
+        yield chunk.data
+        chunk = await transport.read(context)
+    if size != first.size:
+        raise WireError(f"{first.key}: received {size} bytes, {first.size} were announced")
+
+
+async def _read_rest(chunks: AsyncIterator[bytes]) -> None:
+    """Read the rest of an upload. If a call ends while grpc.aio's client writes, the client never sees the status."""
+    async for _ in chunks:
+        pass
+
+
+def _new_pieces(limits: Limits) -> Pieces:
+    return Pieces(limits, Instant(asyncio.get_running_loop().time()))
+
+
+def _pieces(content: memoryview, pieces: Pieces) -> Iterator[bytes]:
+    """Cut ``content`` when its pieces are due. At least one piece."""
+    loop = asyncio.get_running_loop()
+    start = 0
+    while start == 0 or start < len(content):
+        end = start + pieces.next_bytes(Instant(loop.time()))
+        yield bytes(content[start:end])
+        start = end

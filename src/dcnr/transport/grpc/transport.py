@@ -1,0 +1,227 @@
+"""All options of grpcio, with workarounds. The rest of this package only uses these functions."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol
+from urllib.parse import unquote
+
+import grpc
+
+from dcnr.config import LIMITS, Limits
+from dcnr.errors import DCNRError, WireError
+from dcnr.membership.identity import TLS_NAME
+from dcnr.runtime.machine_name import alias
+from dcnr.transport.grpc import proxy
+
+logger = logging.getLogger(__name__)
+
+BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
+"""Exceptions of grpc.aio for a read or write after the call has ended."""
+_SLACK_BYTES = 1 << 20
+"""Bytes of a message in addition to its payload, such as the placement in a ticket."""
+_METADATA_BYTES = 128 << 10
+"""Largest metadata. It contains the reasons of refusals, and a network file may have hundreds of problems."""
+
+
+EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]
+"""Result of a read after the last message."""
+
+
+def message_bytes(limits: Limits) -> int:
+    """Largest message that a server accepts."""
+    return max(limits.control_bytes, limits.chunk_bytes) + _SLACK_BYTES
+
+
+def open_channel(
+    address: str, limits: Limits, receive_bytes: int, http_proxy: str = "", credentials: Any = None
+) -> Any:
+    """A channel to ``address`` for messages of up to ``receive_bytes``. It connects with the first call.
+
+    ``http_proxy``: URL of a proxy that supports ``CONNECT``. ``credentials`` for TLS; ``None`` = no encryption.
+    """
+    options = channel_options(limits, receive_bytes, http_proxy)
+    if credentials is None:
+        return grpc.aio.insecure_channel(address, options)
+    return grpc.aio.secure_channel(address, credentials, [*options, ("grpc.ssl_target_name_override", TLS_NAME)])
+
+
+def channel_options(limits: Limits, receive_bytes: int, http_proxy: str = "") -> list[tuple[str, Any]]:
+    """See :func:`open_channel`."""
+    return [
+        # gRPC would use a lower-case variable http_proxy even for 127.0.0.1.
+        ("grpc.http_proxy", http_proxy) if http_proxy else ("grpc.enable_http_proxy", 0),
+        # Otherwise a new channel inherits the connection back-off of an older one to the same address.
+        ("grpc.use_local_subchannel_pool", 1),
+        ("grpc.initial_reconnect_backoff_ms", int(limits.redial_first_s * 1000)),
+        ("grpc.min_reconnect_backoff_ms", int(limits.dial_timeout_s * 1000)),
+        ("grpc.max_reconnect_backoff_ms", int(limits.redial_most_s * 1000)),
+        ("grpc.max_receive_message_length", receive_bytes),
+        ("grpc.max_send_message_length", message_bytes(limits)),
+        ("grpc.max_metadata_size", _METADATA_BYTES),
+        ("grpc.absolute_max_metadata_size", 2 * _METADATA_BYTES),
+        ("grpc.http2.max_pings_without_data", 0),
+        *_keepalive(limits),
+    ]
+
+
+async def direct(address: str) -> str:
+    """The route to addresses that gRPC knows itself."""
+    return address
+
+
+class Channels(Protocol):
+    """Opens channels to other peers."""
+
+    route: Callable[[str], Awaitable[str]]
+    """Finds what gRPC can connect to for an address. Raises a :class:`DCNRError` if there is no way."""
+
+    async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Any:
+        """Raises a :class:`DCNRError` if the peer there can be recognised and is the wrong one. ``to_orchestrator``: a PNode is."""
+        ...
+
+    def forget(self, address: str) -> None:
+        """The address did not answer, or with another certificate than before."""
+        ...
+
+
+class PlainChannels:
+    """Opens channels without encryption."""
+
+    def __init__(self, limits: Limits, http_proxy: str = "") -> None:
+        self._limits = limits
+        self._http_proxy = http_proxy
+        self.route: Callable[[str], Awaitable[str]] = direct
+
+    async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Any:
+        target = await self.route(address)
+        http_proxy = proxy.choose(address, target, self._http_proxy, {})
+        return open_channel(target, self._limits, receive_bytes, http_proxy)
+
+    def forget(self, address: str) -> None: ...
+
+
+def is_other_certificate(error: DCNRError) -> bool:
+    """Whether a call failed because another program answers at the address than the one whose certificate is known."""
+    return "CERTIFICATE_VERIFY_FAILED" in str(error)
+
+
+async def refuses(addresses: tuple[str, ...], hostname: str, timeout_s: float = LIMITS.dial_timeout_s) -> bool:
+    """See :class:`~dcnr.runtime.ports.Refuses`. An address that makes no sense refuses nothing."""
+    if hostname not in (socket.gethostname(), alias()):
+        return False
+    for address in addresses:
+        host, _, port = address.rpartition(":")
+        try:
+            async with asyncio.timeout(timeout_s):
+                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+        except ConnectionRefusedError:
+            continue
+        except (OSError, ValueError, OverflowError):
+            return False
+        writer.close()
+        return False
+    return bool(addresses)
+
+
+def caller_address(context: Any) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """The IP address from which a call came. gRPC writes ``ipv4:127.0.0.1:5``, ``ipv6:[::1]:5`` or ``ipv6:%5B::1%5D:5``."""
+    host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
+    try:
+        found = ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        return None
+    # A socket for both versions shows callers with IPv4 addresses so.
+    return getattr(found, "ipv4_mapped", None) or found
+
+
+def is_local(context: Any) -> bool:
+    """Whether a call came from a loopback address."""
+    found = caller_address(context)
+    return found is not None and found.is_loopback
+
+
+def server_options(limits: Limits) -> list[tuple[str, int]]:
+    """Options of our servers."""
+    return [
+        # The default lets two servers share one port silently.
+        ("grpc.so_reuseport", 0),
+        ("grpc.max_receive_message_length", message_bytes(limits)),
+        ("grpc.max_send_message_length", limits.reply_bytes),
+        # Clients ping every few seconds. With the default, they would be disconnected for "too many pings".
+        ("grpc.http2.min_ping_interval_without_data_ms", int(limits.keepalive_interval_s * 250)),
+        *_keepalive(limits),
+    ]
+
+
+def upload_options(limits: Limits) -> list[tuple[str, int]]:
+    """Additional options of servers with uploads. Received data that has not been read needs memory too."""
+    return [("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", limits.upload_window_bytes)]
+
+
+def _keepalive(limits: Limits) -> list[tuple[str, int]]:
+    return [
+        ("grpc.keepalive_time_ms", int(limits.keepalive_interval_s * 1000)),
+        ("grpc.keepalive_timeout_ms", int(limits.keepalive_timeout_s * 1000)),
+        ("grpc.keepalive_permit_without_calls", 1),
+    ]
+
+
+def cancelled_from_outside() -> bool:
+    """Whether a ``CancelledError`` cancels the current task.
+
+    grpc.aio raises the same class when a task reads or writes a call that was cancelled with ``call.cancel()``.
+    """
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
+class Tasks(set[asyncio.Task[Any]]):
+    """Running background tasks whose results nobody awaits. A broken call ends one silently; any other exception is logged as a bug."""
+
+    def own(self, task: asyncio.Task[Any]) -> asyncio.Task[Any]:
+        self.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        self.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, BROKEN):
+            logger.debug("task %r has ended with its call: %s", task.get_name(), error)
+        elif error is not None:
+            logger.error("task %r has failed", task.get_name(), exc_info=error)
+
+
+async def read(call: Any) -> Any:
+    """A ``call.read()`` that can be cancelled safely. Cancelling a task inside the read itself leaks the incoming message.
+
+    The read continues in its own task until the call has ended, which this function ensures. ``call`` may be a client's
+    call or a server's context (which has no ``cancel`` and is only cancelled when its call is over).
+    """
+    task = asyncio.ensure_future(call.read())
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        if isinstance(call, grpc.aio.Call):
+            call.cancel()
+        await asyncio.wait({task})
+        if not task.cancelled():
+            task.exception()
+        raise
+
+
+def decoded(reply: Any) -> Any:
+    """Check a reply: grpcio returns ``None`` without an error if the deserializer fails."""
+    if reply is None:
+        raise WireError("the reply is not a message of this protocol: is an orchestrator listening there?")
+    return reply
+
+
+def serialize(proto: Any) -> bytes:
+    data: bytes = proto.SerializeToString()
+    return data

@@ -1,0 +1,334 @@
+"""Uploads that continue after a broken connection: both ends of ``Data.SendObject``.
+
+The receiver keeps the partial object until another call sends the rest. It reports its progress twice a second, so that
+the sender notices a silent receiver, and can limit the amount of data in transfer to what the line carries
+(:mod:`dcnr.transport.grpc.uplink`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Any
+
+from dcnr.config import Limits
+from dcnr.dataservice.pacer import Pacer
+from dcnr.errors import DCNRError, Refused, Unreachable, WireError
+from dcnr.machine import Instant
+from dcnr.membership.connection import Line
+from dcnr.runtime.ports import Content, ObjectService
+from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.progress import Progress
+from dcnr.transport.grpc.transport import BROKEN
+from dcnr.transport.grpc.uplink import Transit
+from dcnr.transport.grpc.watch import Watch
+
+# --- the sender --------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True, kw_only=True)
+class Upload:
+    """An object to send, and what the receiver has reported."""
+
+    key: str
+    token: str
+    data: Content
+    progress: Progress = field(default_factory=Progress)
+    name: str = field(default_factory=lambda: secrets.token_hex(16))
+    all_sent: bool = False
+    """The receiver may have stored it."""
+
+
+async def read(data: Content, start: int, size: int) -> bytes:
+    """A part of an object. Files are read in a thread."""
+    part = slice(start, start + size)
+    return data[part] if isinstance(data, bytes) else await asyncio.to_thread(data.__getitem__, part)
+
+
+async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: Watch, transit: Transit) -> None:
+    """Send the bytes that the receiver does not have yet, and end ``call``. ``watch`` and ``transit`` are those of its connection.
+
+    Raises the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object.
+    """
+    loop = asyncio.get_running_loop()
+    line = Line(limits, Instant(loop.time()), answers=True)
+    begun = asyncio.Event()
+    sent = arrived = 0  # Bytes that the receiver will have and has, those from before this call included.
+    silent = ""
+    looking: asyncio.TimerHandle | None = None
+
+    def look() -> None:
+        nonlocal silent, looking
+        silent = line.look(Instant(loop.time()))[1]
+        if silent:
+            call.cancel()
+        looking = loop.call_later(limits.heartbeat_interval_s, look)
+
+    async def write() -> None:
+        size = len(upload.data)
+        first = services_pb2.PutChunk(key=upload.key, token=upload.token, size=size, upload=upload.name)
+        nonlocal sent
+        await call.write(first)
+        await begun.wait()
+        while sent < size:
+            piece = await read(upload.data, sent, min(transit.piece_bytes(), pacer.piece_bytes))
+            await pacer.take(len(piece))
+            last = sent + len(piece) == size
+            await transit.begin(len(piece), last=last)
+            sent += len(piece)
+            upload.all_sent |= last
+            await call.write(services_pb2.PutChunk(data=piece, answer=not last))
+
+    look()
+
+    def failure() -> BaseException | None:
+        """Why the object could not be written, if that is not the fault of the connection."""
+        error = writing.exception() if writing.done() and not writing.cancelled() else None
+        return None if isinstance(error, BROKEN) else error
+
+    # In its own task: a write to a call that is cancelled before its start never returns.
+    writing = asyncio.create_task(write(), name=f"upload {upload.key}")
+    writing.add_done_callback(lambda _: call.cancel() if failure() is not None else None)
+    try:
+        with watch.hears_for(line):
+            while (answer := await transport.read(call)) is not transport.EOF:
+                watch.heard()
+                if answer.error:
+                    upload.progress.lost()
+                    raise status.make_error(answer.error, answer.reason)
+                if answer.stored:
+                    transit.arrived(sent - arrived)
+                    arrived = sent
+                    return
+                if answer.later:
+                    continue
+                upload.progress.reached(answer.read_bytes)
+                if begun.is_set():
+                    transit.arrived(answer.read_bytes - arrived)
+                else:
+                    sent = answer.read_bytes
+                    begun.set()
+                arrived = answer.read_bytes
+            raise Unreachable(f"{upload.key}: the call ended before its last answer")
+    except asyncio.CancelledError:
+        if transport.cancelled_from_outside():
+            raise
+        if (failed := failure()) is not None:
+            raise failed from None
+        raise Unreachable(f"{upload.key}: {silent or 'the call was cancelled'}") from None
+    finally:
+        if looking is not None:
+            looking.cancel()
+        call.cancel()
+        writing.cancel()
+        transit.lost(sent - arrived)
+        await asyncio.gather(writing, return_exceptions=True)
+
+
+# --- the receiver ------------------------------------------------------------------------------------------
+
+
+class _Arriving:
+    """An object that one or several calls bring."""
+
+    def __init__(self, data: ObjectService, first: Any) -> None:
+        self.key, self.token, self.size = first.key, first.token, first.size
+        self.read_bytes = 0
+        self.changed = asyncio.Event()
+        """An answer is due."""
+        self.call: Any = None
+        self.forgetting: asyncio.TimerHandle | None = None
+        """Runs while no call continues the upload."""
+        self._came = asyncio.Event()
+        self.wanted = asyncio.Event()
+        """The bytes are read from here on, or the outcome is known: the object may already exist."""
+        self.idle = asyncio.Event()
+        """No call is being read."""
+        self.idle.set()
+        self.work = asyncio.create_task(self._store(data), name=f"take {self.key}")
+        self.work.add_done_callback(self._ended)
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether it waits for another call."""
+        return self.call is None and self.read_bytes < self.size and not self.work.done()
+
+    def _ended(self, work: asyncio.Task[None]) -> None:
+        if not work.cancelled():
+            work.exception()  # There may be no call left that asks for it.
+        self.wanted.set()
+        self.changed.set()
+
+    async def go_on(self, call: Any) -> None:
+        """Continue with ``call``. An older call whose connection broke unnoticed is ended first."""
+        self.call = call
+        if self.forgetting is not None:
+            self.forgetting.cancel()
+        self.changed.set()
+        await self.idle.wait()
+        if self.call is call:
+            self._came.set()
+
+    def leave(self, call: Any) -> None:
+        """``call`` has ended."""
+        if self.call is call:
+            self.call = None
+
+    async def _store(self, data: ObjectService) -> None:
+        async with aclosing(self._chunks()) as chunks:
+            await data.put_object(self.key, self.token, chunks)
+
+    async def _chunks(self) -> AsyncGenerator[bytes, None]:
+        self.wanted.set()
+        while self.read_bytes < self.size:
+            await self._came.wait()
+            self._came.clear()
+            call = self.call
+            if call is None:
+                continue
+            self.idle.clear()
+            try:
+                async for piece in self._of_call(call):
+                    yield piece
+            finally:
+                self.leave(call)
+                self.idle.set()
+                if self.read_bytes < self.size:
+                    self.changed.set()
+
+    async def _of_call(self, call: Any) -> AsyncGenerator[bytes, None]:
+        """The bytes of one call, until it breaks or the object is complete."""
+        while self.read_bytes < self.size:
+            try:
+                chunk = await transport.read(call)
+            except BROKEN:
+                return
+            except asyncio.CancelledError:
+                if transport.cancelled_from_outside():
+                    raise
+                return
+            if chunk is transport.EOF:
+                return
+            self.read_bytes += len(chunk.data)
+            if self.read_bytes > self.size:
+                raise WireError(f"{self.key}: more than the {self.size} bytes announced")
+            if chunk.answer:
+                self.changed.set()
+            yield chunk.data
+
+
+class Receiver:
+    """The uploads of one server."""
+
+    def __init__(
+        self,
+        data: ObjectService,
+        limits: Limits,
+        check: Callable[[Any, str], None] = lambda _context, _key: None,
+        *,
+        patient: bool = False,
+    ) -> None:
+        """``check`` raises an error if the caller, given as a gRPC context, may not upload the object with this key. ``patient``: keep parts
+        of objects for longer than their senders try, which may be asked to send them again."""
+        self._patient = patient
+        self._data = data
+        self._check = check
+        self._limits = limits
+        self._arriving: dict[str, _Arriving] = {}
+
+    async def serve(self, _requests: Any, context: Any) -> None:
+        """The handler of ``Data.SendObject``."""
+        first = await transport.read(context)
+        if first is transport.EOF:
+            return
+        try:
+            self._check(context, first.key)
+            arriving = self._find(first)
+        except DCNRError as error:
+            await self._end(context, error)
+            return
+        try:
+            await arriving.go_on(context)
+            # The object may exist already, or have to wait for others. The first answer without ``later`` asks for the bytes.
+            while not await self._waited_for(arriving.wanted):
+                if arriving.call is not context:
+                    return
+                await context.write(services_pb2.ObjectProgress(later=True))
+            while not arriving.work.done():
+                arriving.changed.clear()
+                await context.write(services_pb2.ObjectProgress(read_bytes=arriving.read_bytes))
+                await self._waited_for(arriving.changed)
+                if arriving.call is not context and arriving.read_bytes < arriving.size and not arriving.work.done():
+                    return  # The call is broken, or another one continues the upload.
+            failed = arriving.work.exception()
+            if failed is not None:
+                self._arriving.pop(first.upload, None)  # The next attempt starts from the beginning.
+            if failed is not None and not isinstance(failed, DCNRError):
+                raise failed
+            await self._end(context, failed)
+        finally:
+            arriving.leave(context)
+            if arriving.call is None:
+                self._forget_later(first.upload, arriving)
+
+    async def _waited_for(self, event: asyncio.Event) -> bool:
+        """Whether ``event`` comes before the sender needs a sign of life."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.heartbeat_interval_s):
+                await event.wait()
+        return event.is_set()
+
+    def _find(self, first: Any) -> _Arriving:
+        """The upload that a call starts or continues."""
+        if not first.key or not first.upload:
+            raise WireError("an upload begins with its key and its name")
+        if not 0 <= first.size <= self._limits.object_bytes:
+            raise WireError(f"{first.key}: {first.size} bytes announced, at most {self._limits.object_bytes} are taken")
+        known = self._arriving.get(first.upload)
+        if known is None:
+            known = self._arriving[first.upload] = _Arriving(self._data, first)
+        elif (known.key, known.token, known.size) != (first.key, first.token, first.size):
+            raise Refused(f"{first.key}: another upload uses this name")
+        return known
+
+    async def _end(self, context: Any, error: DCNRError | None) -> None:
+        """Send the last answer. The sender ends the call after it has read it."""
+        kind = "" if error is None else type(error).__name__
+        reason = "" if error is None else str(error)
+        await context.write(services_pb2.ObjectProgress(stored=error is None, error=kind, reason=reason))
+        # If the call ended while the sender writes, the sender might not receive the answer.
+        rest = asyncio.create_task(_read_rest(context), name="rest of an upload")
+        await asyncio.wait({rest}, timeout=self._limits.link_flush_s)
+
+    def _forget_later(self, name: str, arriving: _Arriving) -> None:
+        if arriving.forgetting is not None:
+            arriving.forgetting.cancel()
+        loop = asyncio.get_running_loop()
+        long = self._patient and arriving.interrupted
+        kept_s = self._limits.interrupted_kept_s if long else self._limits.begun_kept_s
+        arriving.forgetting = loop.call_later(kept_s, self._forget, name, arriving)
+        if long:
+            waiting = [(other, one) for other, one in self._arriving.items() if one.interrupted]
+            for other, one in waiting[: -self._limits.interrupted_most]:
+                self._forget(other, one)
+
+    def _forget(self, name: str, arriving: _Arriving) -> None:
+        """Drop an upload that no call has continued. A complete object is stored first."""
+        if arriving.read_bytes == arriving.size and not arriving.work.done():
+            self._forget_later(name, arriving)
+            return
+        if self._arriving.get(name) is arriving:
+            del self._arriving[name]
+        arriving.work.cancel()
+
+
+async def _read_rest(context: Any) -> None:
+    """Read until the sender ends the call. This task is never cancelled."""
+    with contextlib.suppress(asyncio.CancelledError, *BROKEN):
+        while await context.read() is not transport.EOF:
+            pass

@@ -1,0 +1,108 @@
+"""Ends calls to a server that does not answer any more.
+
+A process that hangs keeps its connections open, and transport pings wait behind other data. So while calls run on a
+connection, the client sends health checks on it, and gives it up after the same silence as a link
+(:mod:`dcnr.membership.liveness`). Everything that arrives on the connection is a sign of life for all of its calls,
+because on a slow line their messages wait for each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+import grpc
+from grpc_health.v1 import health_pb2
+
+from dcnr.config import Limits
+from dcnr.machine import Instant
+from dcnr.membership.connection import Line
+
+_METHOD = "/grpc.health.v1.Health/Check"
+_NO_ANSWER = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+
+
+class Watch:
+    """Watches one connection. ``silent`` is the reason for which it was given up, and empty before."""
+
+    def __init__(self, channel: Any, limits: Limits) -> None:
+        self.silent = ""
+        self._loop = asyncio.get_running_loop()
+        self._line = Line(limits, self._now(), answers=True)
+        self._uploads: list[Line] = []
+        self._check = channel.unary_unary(
+            _METHOD, health_pb2.HealthCheckRequest.SerializeToString, health_pb2.HealthCheckResponse.FromString
+        )
+        self._calls: list[Any] = []
+        self._limits = limits
+        self._asking: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    @asynccontextmanager
+    async def over(self, call: Any) -> AsyncIterator[None]:
+        """Cancel ``call`` if the server is silent for too long."""
+        if not self._calls:
+            self._line.look(self._now())  # Nothing was expected since the last call.
+            self._look_later()
+        self._calls.append(call)
+        try:
+            yield
+        finally:
+            self._calls.remove(call)
+            if not self._calls:
+                await self._rest()
+
+    @contextmanager
+    def hears_for(self, upload: Line) -> Iterator[None]:
+        """Let ``upload`` hear messages of other calls. It is watched by its sender, who expects more than answers to health
+        checks."""
+        self._uploads.append(upload)
+        try:
+            yield
+        finally:
+            self._uploads.remove(upload)
+
+    def heard(self) -> None:
+        """A message of any call has arrived."""
+        for line in (self._line, *self._uploads):
+            line.heard(self._now())
+
+    async def _rest(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        asking, self._asking = self._asking, None
+        if asking is not None:
+            asking.cancel()
+            await asyncio.gather(asking, return_exceptions=True)
+
+    def _now(self) -> Instant:
+        return Instant(self._loop.time())
+
+    def _look_later(self) -> None:
+        self._timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._look)
+
+    def _look(self) -> None:
+        self.silent = self.silent or self._line.look(self._now())[1]
+        if self.silent:
+            for call in self._calls:
+                call.cancel()
+        elif self._asking is None or self._asking.done():
+            self._asking = self._loop.create_task(self._ask(), name="ask for health")
+        self._look_later()
+
+    async def _ask(self) -> None:
+        try:
+            check = self._check(health_pb2.HealthCheckRequest(), timeout=self._limits.red_most_s)
+        except grpc.aio.UsageError:  # Closing a channel cancels only the calls that are being read at that moment.
+            self.silent = "the connection was closed"
+            return
+        try:
+            await check
+        except grpc.aio.AioRpcError as error:
+            if error.code() in _NO_ANSWER:
+                return
+        finally:
+            check.cancel()
+        self._line.heard(self._now())

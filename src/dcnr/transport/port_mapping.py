@@ -1,0 +1,187 @@
+"""Asks the router of the local network to pass connections on to this machine: port mapping by UPnP (IGD), which most home
+routers know. It needs the extra ``lan``."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+from dcnr.membership.reachability import PortMapping
+
+if TYPE_CHECKING:
+    from async_upnp_client.profiles.igd import IgdDevice
+
+_TARGET = "urn:schemas-upnp-org:device:InternetGatewayDevice:1"
+"""Routers of version 2 also answer to this."""
+_SEARCH_S = 2
+"""Routers answer within this time, as the search asks them to."""
+_CALL_S = 5
+_LEASE = timedelta(hours=1)
+"""The router forgets the mapping after this. It is renewed with every check of :class:`~dcnr.transport.grpc.reach.Reach`."""
+_ONLY_PERMANENT = 725
+"""The error of routers that do not know leases (IGD 1, AddPortMapping)."""
+_TAKEN = 718
+"""The error if the port already leads to another machine."""
+_PORTS_TRIED = 5
+_PROTOCOL = "TCP"
+
+logger = logging.getLogger(__name__)
+
+
+class _Everybody(ipaddress.IPv4Address):
+    """The remote host of a mapping that lets everybody in. Routers expect an empty text (WANIPConnection, 2.2.15); for them 0.0.0.0 is a
+    host like any other, which never connects. The library only takes addresses, and sends what this property returns."""
+
+    @property
+    def exploded(self) -> str:
+        return ""
+
+
+_ANY = _Everybody(0)
+
+
+class PortMapper:
+    """Keeps one port of the router mapped."""
+
+    def __init__(self) -> None:
+        self._place = "", 0
+        """Address and port of this machine to which it leads."""
+        self._router: IgdDevice | None = None
+        self._port = 0
+        """The router's port that leads here."""
+
+    async def map(self, host: str, port: int) -> PortMapping:
+        """Let the router pass connections on to ``port`` of ``host``, the address of this machine in the local network. Called
+        again, it renews that."""
+        self._place = host, port
+        try:
+            from async_upnp_client.exceptions import UpnpError
+        except ImportError:
+            return PortMapping(reason="DCNR can do that after `pip install 'dcnr[lan]'`")
+        if ":" in host:
+            return PortMapping(reason="port mapping is only for IPv4")
+        try:
+            if self._router is None:
+                self._router = await _find(host)
+            if self._router is None:
+                return PortMapping(reason="it does not answer, so UPnP is probably switched off there")
+            outside = await self._router.async_get_external_ip_address()
+            self._port = await _add(self._router, host, port, self._port or port)
+        except (UpnpError, OSError, TimeoutError) as error:
+            self._router, self._port = None, 0
+            return PortMapping(reason=f"it refused ({error})")
+        logger.info("the router has agreed to pass port %d on to %s:%d", self._port, host, port)
+        if _is_inner(outside):
+            reason = f"it agreed, but is itself behind another router: its outer address is {outside}"
+            return PortMapping(port=self._port, reason=reason)
+        return PortMapping(
+            host=outside or "", port=self._port, reason="" if outside else "it does not say its outer address"
+        )
+
+    @asynccontextmanager
+    async def renewed(self) -> AsyncIterator[None]:
+        """Renews the mapping, if there is one, while the block runs. Then the router gets the port back."""
+        renewing = asyncio.create_task(self._renew(), name="port mapping")
+        try:
+            yield
+        finally:
+            renewing.cancel()
+            await asyncio.wait({renewing})
+            await self.close()
+
+    async def _renew(self) -> None:
+        while self._port:
+            await asyncio.sleep(_LEASE.total_seconds() / 3)
+            await self.map(*self._place)
+
+    async def close(self) -> None:
+        """Give the port back."""
+        if self._router is None or not self._port:
+            return
+        from async_upnp_client.exceptions import UpnpError
+
+        try:
+            async with asyncio.timeout(_SEARCH_S):
+                await self._router.async_delete_port_mapping(_ANY, self._port, _PROTOCOL)
+        except (UpnpError, OSError, TimeoutError) as error:
+            logger.info("the router keeps port %d for up to an hour: %s", self._port, error)
+
+
+def _is_inner(address: str | None) -> bool:
+    """Whether the outer address of a router belongs to the network of another one, such as a provider's. Some name none."""
+    try:
+        return not ipaddress.ip_address(address or "").is_global
+    except ValueError:
+        return False
+
+
+async def _find(host: str) -> IgdDevice | None:
+    """The router, searched for from the interface with this address."""
+    from async_upnp_client.aiohttp import AiohttpRequester
+    from async_upnp_client.client_factory import UpnpFactory
+    from async_upnp_client.profiles.igd import IgdDevice
+    from async_upnp_client.search import async_search
+
+    found: dict[str, None] = {}
+
+    async def answered(headers: Any) -> None:
+        # The description must be on the machine that answered: it could otherwise make us call any other one.
+        location = str(headers.get("location", ""))
+        if urlsplit(location).hostname == headers.get("_host"):
+            found[location] = None
+
+    await async_search(answered, timeout=_SEARCH_S, search_target=_TARGET, source=(host, 0))
+    for location in found:
+        device = await UpnpFactory(AiohttpRequester(_CALL_S), non_strict=True).async_create_device(location)
+        return IgdDevice(device, None)
+    return None
+
+
+async def _add(router: IgdDevice, host: str, port: int, outside: int) -> int:
+    """Map the first port from ``outside`` that is not in use. Returns it. Raises the router's error."""
+    from async_upnp_client.exceptions import UpnpActionError
+
+    lease, last = _LEASE, outside + _PORTS_TRIED - 1
+    renewed = False
+    while True:
+        try:
+            await router.async_add_port_mapping(
+                remote_host=_ANY,
+                external_port=outside,
+                protocol=_PROTOCOL,
+                internal_port=port,
+                internal_client=ipaddress.IPv4Address(host),
+                enabled=True,
+                description="DCNR",
+                lease_duration=lease,
+            )
+        except UpnpActionError as error:
+            if error.error_code == _ONLY_PERMANENT and lease:
+                lease = timedelta(0)
+            elif error.error_code == _TAKEN and not renewed and await _is_ours(router, host, port, outside):
+                # Some routers do not renew a mapping, but replace it. Connections that exist stay open.
+                renewed = True
+                await router.async_delete_port_mapping(_ANY, outside, _PROTOCOL)
+            elif error.error_code == _TAKEN and outside < last:
+                outside += 1
+            else:
+                raise
+        else:
+            return outside
+
+
+async def _is_ours(router: IgdDevice, host: str, port: int, outside: int) -> bool:
+    """Whether a port of the router already leads to this process, or to an earlier one with its port."""
+    from async_upnp_client.exceptions import UpnpActionError
+
+    try:
+        entry = await router.async_get_specific_port_mapping_entry(_ANY, outside, _PROTOCOL)
+    except UpnpActionError:
+        return False
+    return entry is not None and (str(entry.internal_client), entry.internal_port) == (host, port)

@@ -1,0 +1,226 @@
+"""What a PNode states about an answer to a question, and the evidence of a wrong one.
+
+Each token follows from the text before it, the settings and the weights, wherever the serving class is the same. So another PNode can
+compute all tokens of an answer at once, each after those that the answer has before it. The first difference is a wrong token.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from typing import Any
+
+from dcnr.errors import ProtocolError
+from dcnr.ids import PeerId, Sha256, VNodeId
+from dcnr.model.graph import json_bytes
+from dcnr.protocol.inference import Ask, Sampling
+from dcnr.protocol.registration import Signed
+from dcnr.session.log import signed_from_json, signed_to_json
+from dcnr.trust.signatures import Verify, is_signed, may_have
+
+ANSWER = "answer"
+"""The purpose of the signature of a receipt."""
+
+
+def served_id(
+    network: str, rewrites: Iterable[str], states: Mapping[VNodeId, Sha256], precision: str, source: str = ""
+) -> str:
+    """Digest of everything that decides about the answers of a model. ``network``: the id of its definition. ``source``: identifies the
+    session or release; empty in evidence of version 0.2.0."""
+    parts = [network, list(rewrites), dict(states), precision]
+    return hashlib.sha256(json_bytes([*parts, source] if source else parts)).hexdigest()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AnswerReceipt:
+    """``tokens``: what the PNode has drawn after ``prompt``."""
+
+    peer: PeerId
+    serving: str
+    """See :func:`served_id`."""
+    serving_class: str
+    vocabulary: int
+    """Number of tokens that could be drawn; 0 = all that the model has."""
+    prompt: tuple[int, ...]
+    given: int
+    """So many tokens at its end are the beginning of the answer, by other PNodes."""
+    sampling: Sampling
+    tokens: tuple[int, ...]
+    audit: Sha256 = Sha256("")
+    """The answer that was computed again, with another PNode's tokens in the text before each of these; empty = the answer itself."""
+    min_tokens: int = 0
+    suppressed: tuple[int, ...] = ()
+    """Tokens that could not be drawn before the answer had ``min_tokens``."""
+
+    @staticmethod
+    def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> AnswerReceipt:
+        """What a PNode has to sign about its answer to a request."""
+        return AnswerReceipt(
+            peer=peer,
+            serving=ask.serving,
+            serving_class=serving_class,
+            vocabulary=vocabulary,
+            prompt=ask.prompt,
+            given=ask.given,
+            sampling=ask.sampling,
+            tokens=tuple(tokens),
+            min_tokens=ask.min_tokens,
+            suppressed=ask.stop if ask.min_tokens else (),
+        )
+
+    def to_bytes(self) -> bytes:
+        values = asdict(self)
+        if not self.min_tokens:  # Then version 0.2.0 reads it, too.
+            del values["min_tokens"], values["suppressed"]
+        return json_bytes(values)
+
+    @staticmethod
+    def from_bytes(data: bytes) -> AnswerReceipt:
+        """Raises :class:`ProtocolError` if it is malformed, or cannot be written again."""
+        try:
+            value = json.loads(data.decode())
+            receipt = AnswerReceipt(
+                peer=PeerId(str(value["peer"])),
+                serving=str(value["serving"]),
+                serving_class=str(value["serving_class"]),
+                vocabulary=int(value["vocabulary"]),
+                prompt=tuple(map(int, value["prompt"])),
+                given=int(value["given"]),
+                sampling=Sampling(**{str(name): _number(number) for name, number in value["sampling"].items()}),
+                tokens=tuple(map(int, value["tokens"])),
+                audit=Sha256(str(value["audit"])),
+                min_tokens=int(value.get("min_tokens", 0)),
+                suppressed=tuple(map(int, value.get("suppressed", ()))),
+            )
+            if receipt.to_bytes() != data:
+                raise ValueError("it is not in its canonical form")
+            return receipt
+        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
+            raise ProtocolError(f"malformed receipt of an answer: {error}") from error
+
+    @property
+    def id(self) -> Sha256:
+        return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
+
+    @property
+    def question(self) -> Ask:
+        """Whose given tokens are to be drawn again."""
+        given = self.given + len(self.tokens)
+        return Ask(
+            serving=self.serving,
+            token="",
+            prompt=(*self.prompt, *self.tokens),
+            given=given,
+            max_tokens=given,
+            min_tokens=min(self.min_tokens, given),
+            stop=self.suppressed,
+            sampling=self.sampling,
+        )
+
+    def check(self, signed: Signed, verify: Verify) -> None:
+        """Raises :class:`ProtocolError` if it is not this receipt that the PNode has signed."""
+        if (
+            signed.body != self.to_bytes()
+            or not may_have(self.peer, signed.key)
+            or not is_signed(signed, ANSWER, verify)
+        ):
+            raise ProtocolError(f"PNode {self.peer[:12]} has not signed this answer")
+
+
+def _number(value: Any) -> Any:
+    """Raises ``ValueError`` if it is none."""
+    if type(value) not in (int, float):
+        raise ValueError(f"expected a number, found {str(value)[:100]!r}")
+    return value
+
+
+def first_wrong(claimed: AnswerReceipt, computed: AnswerReceipt) -> int:
+    """The place of the first token that another PNode has drawn otherwise; -1 = none."""
+    pairs = enumerate(zip(claimed.tokens, computed.tokens, strict=True))
+    return next((place for place, (ours, theirs) in pairs if ours != theirs), -1)
+
+
+@dataclass(frozen=True, kw_only=True)
+class WrongAnswer:
+    """The evidence. Whoever has the weights can draw the tokens again."""
+
+    receipt: Signed
+    """Of the PNode that has answered."""
+    auditors: tuple[Signed, ...]
+    """Of those that have drawn other tokens."""
+    definition: bytes
+    rewrites: tuple[str, ...]
+    precision: str
+    states: Mapping[VNodeId, Sha256]
+    """The weights. Their hashes follow from what the PNode has signed (:func:`served_id`)."""
+    objects: tuple[Sha256, ...] = ()
+    """Those of them that are stored, in the order of a file; none = they are too large."""
+    source: str = ""
+    """See :func:`served_id`."""
+
+    def to_bytes(self) -> bytes:
+        return json_bytes(
+            {
+                "answer": signed_to_json(self.receipt),
+                "auditors": list(map(signed_to_json, self.auditors)),
+                "definition": self.definition.decode(),
+                "rewrites": list(self.rewrites),
+                "precision": self.precision,
+                "states": dict(self.states),
+                "objects": list(self.objects),
+            }
+            | ({"source": self.source} if self.source else {})
+        )
+
+    @staticmethod
+    def from_json(value: Any) -> WrongAnswer:
+        """Raises :class:`ProtocolError` if it is malformed."""
+        try:
+            return WrongAnswer(
+                receipt=signed_from_json(value["answer"]),
+                auditors=tuple(map(signed_from_json, value["auditors"])),
+                definition=str(value["definition"]).encode(),
+                rewrites=tuple(map(str, value["rewrites"])),
+                precision=str(value["precision"]),
+                states={VNodeId(str(v)): Sha256(str(sha256)) for v, sha256 in value["states"].items()},
+                objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
+                source=str(value.get("source", "")),
+            )
+        except (ValueError, TypeError, KeyError, AttributeError) as error:
+            raise ProtocolError(f"malformed evidence: {error}") from error
+
+    @cached_property
+    def answer(self) -> AnswerReceipt:
+        """What the accused PNode has signed."""
+        return AnswerReceipt.from_bytes(self.receipt.body)
+
+    @cached_property
+    def others(self) -> tuple[AnswerReceipt, ...]:
+        """What its auditors have signed."""
+        return tuple(AnswerReceipt.from_bytes(receipt.body) for receipt in self.auditors)
+
+    @property
+    def inputs(self) -> tuple[Sha256, ...]:
+        """The objects from which the answer can be computed."""
+        return tuple(sorted(set(self.states.values())))
+
+    def check(self, verify: Verify) -> None:
+        """Raises :class:`ProtocolError` if a signature is wrong, or if something does not belong to the same answer."""
+        answer, name = self.answer, f"PNode {self.answer.peer[:12]}"
+        answer.check(self.receipt, verify)
+        if answer.audit:
+            raise ProtocolError(f"the receipt of {name} is that of an audit, not of an answer")
+        for other, signed in zip(self.others, self.auditors, strict=True):
+            other.check(signed, verify)
+            if other.audit != answer.id or other.serving_class != answer.serving_class or other.peer == answer.peer:
+                raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
+            if len(other.tokens) != len(answer.tokens) or first_wrong(answer, other) < 0:
+                raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
+        network = hashlib.sha256(self.definition).hexdigest()
+        if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.serving:
+            raise ProtocolError(f"the weights are not those with which {name} was to answer")
+        if self.objects not in ((), self.inputs):
+            raise ProtocolError("the objects are not the weights")

@@ -1,0 +1,56 @@
+"""Bugs in the arithmetic of contributors, which the simulator does not have. The test that is named with each must find it."""
+
+import inspect
+import sys
+import textwrap
+
+import pytest
+
+from dcnr.compute.quantization import WholeGradients
+from dcnr.compute.state import VNodeState
+from tests.compute import test_contributing as tests
+from tests.numerics.networks import mlp, mlp_rows
+
+
+def grouping():
+    tests.test_every_grouping_gives_the_bits_of_one_process(mlp(), mlp_rows(), tests.RECIPE)
+
+
+PLANTED = {
+    "widths are missing from a state": (
+        VNodeState.state_object,
+        "StateObject(self._tensors)",
+        "StateObject({key: each * (not key.endswith('.width')) for key, each in self._tensors.items()})",
+        lambda: tests.test_a_state_continues(0),
+    ),
+    "a width is taken from the running step": (
+        WholeGradients._add,
+        "self.found[name] = gradient.shape, gradient.dtype",
+        "self.found[name] = gradient.shape, gradient.dtype; self._widths[name].fill_(values.abs().max() / 127)",
+        grouping,
+    ),
+    "NaN in one microbatch is cast to a whole number": (
+        WholeGradients._add,
+        "finite &= math.isfinite(values[rows].sum().item())",
+        "pass",
+        tests.test_one_microbatch_that_is_not_finite_ends_the_session_here,
+    ),
+    "an update changes the weights that the next step is reading": (
+        VNodeState._changing,
+        "self._tensors[key] = newest.data\n            newest.data = newest.clone()".replace("\n    ", "\n"),
+        "self._tensors[key] = newest.clone()",
+        lambda: tests.test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(pytest.MonkeyPatch()),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_planted_bug_is_found(name, monkeypatch):
+    method, old, new, test = PLANTED[name]
+    source, module = textwrap.dedent(inspect.getsource(method)), vars(sys.modules[method.__module__])
+    assert source.count(old) == 1
+    made = {}
+    exec(source.replace(old, new), module, made)
+    monkeypatch.setattr(module[method.__qualname__.partition(".")[0]], method.__name__, made[method.__name__])
+    with pytest.raises(AssertionError):
+        test()

@@ -1,0 +1,168 @@
+"""A gateway in front of a model that says what a test wants."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from functools import cache
+from typing import Any
+
+import aiohttp
+import tokenizers
+
+from dcnr.config import Limits
+from dcnr.data.text import byte_tokenizer, load_tokenizer
+from dcnr.errors import UnknownName
+from dcnr.gateway.application import application
+from dcnr.gateway.chat.templates import PLAIN_STOPS
+from dcnr.gateway.middleware import Access
+from dcnr.gateway.ports import Listed, Prompt
+from dcnr.protocol.inference import LENGTH, STOP, Answered, Sampling, TokenLogprobs
+from dcnr.roles.web import server_of
+
+BEGIN, END = "<|begin|>", "<|end|>"
+LOCAL = Access(hosts=frozenset())
+
+
+@cache
+def tokenizer() -> Any:
+    """One token for each byte, and two special ones: 256 and 257."""
+    inner = tokenizers.Tokenizer.from_str(byte_tokenizer().to_json().decode())
+    inner.add_special_tokens([BEGIN, END])
+    return load_tokenizer(inner.to_str().encode())
+
+
+@dataclass(frozen=True, kw_only=True)
+class Piece(Answered):
+    fingerprint: str = "weights-class"
+    stranger: str = ""
+
+
+def logprobs_of(token: int, top: int) -> TokenLogprobs:
+    """Of a model that takes the most probable token if that is even."""
+    best = (token, token + 1) if token % 2 == 0 else (token - 1, token)
+    numbers = {one: -0.25 - 0.5 * place for place, one in enumerate(best)}
+    return TokenLogprobs(
+        token=token, logprob=numbers[token], top_tokens=best[:top], top_logprobs=tuple(numbers.values())[:top]
+    )
+
+
+@dataclass(kw_only=True)
+class Model:
+    """Says ``says`` and then ends, whatever it is asked."""
+
+    says: str | bytes = "Hello, world!"
+    context: int = 256
+    chat_template: str = ""
+    generation: Mapping[str, Any] = field(default_factory=dict)
+    piece_tokens: int = 1
+    """Tokens in one message."""
+    fails: Exception | None = None
+    """After what it has said."""
+    go_on: asyncio.Event | None = None
+    """It waits for this after its first token, or before it if it says nothing."""
+    asked: list[dict[str, Any]] = field(default_factory=list)
+    open: int = 0
+    """Answers that are being computed."""
+    _news: asyncio.Event = field(default_factory=asyncio.Event)
+
+    tokenizer = tokenizer()
+    begin, end = 256, 257
+    ends = (257,)
+    named = {"bos_token": BEGIN, "eos_token": END}  # noqa: RUF012
+
+    async def computes(self, answers: int) -> None:
+        """Wait until it computes so many."""
+        while self.open != answers:
+            self._news.clear()
+            await self._news.wait()
+
+    async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
+        text = "".join(f"{one['role']}: {one['content']}\n" for one in messages)
+        return Prompt(tokens=tuple(self.tokenizer.encode(text)), stop=PLAIN_STOPS)
+
+    async def answer(
+        self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
+    ) -> AsyncGenerator[Piece]:
+        self.asked.append({"prompt": tuple(prompt), "max_tokens": max_tokens, "sampling": sampling, "seed": seed})
+        self.open += 1
+        self._news.set()
+        try:
+            top = settings["logprobs"]
+            if settings["prompt_logprobs"]:
+                yield Piece(prompt_logprobs=tuple(logprobs_of(token, top) for token in prompt[1:]))
+            said = self.says.encode() if isinstance(self.says, str) else self.says
+            tokens = [*said, self.end][:max_tokens]
+            if self.go_on is not None and not said:
+                await self.go_on.wait()
+            for start in range(0, len(tokens), self.piece_tokens):
+                some = tuple(tokens[start : start + self.piece_tokens])
+                last = start + self.piece_tokens >= len(tokens) and self.fails is None
+                yield Piece(
+                    tokens=some,
+                    logprobs=tuple(logprobs_of(token, top) for token in some) if top >= 0 else (),
+                    finish="" if not last else STOP if some[-1] == self.end else LENGTH,
+                    cached=3 if start == 0 else 0,
+                )
+                if self.go_on is not None:
+                    await self.go_on.wait()
+            if self.fails is not None:
+                raise self.fails
+            if not tokens:
+                yield Piece(finish=LENGTH)
+        finally:
+            self.open -= 1
+            self._news.set()
+
+
+@dataclass(frozen=True)
+class Network:
+    """Has one model, which is the current one."""
+
+    answers: Model
+
+    async def models(self) -> Sequence[Listed]:
+        return [Listed(name=name, created_unix_s=1.5) for name in ("current", "owner/small")]
+
+    async def model(self, name: str) -> Model:
+        if name not in ("current", "owner/small"):
+            raise UnknownName(f"there is no model {name!r}")
+        return self.answers
+
+
+@asynccontextmanager
+async def served(model: Model, access: Access = LOCAL, watched: Any = None, **limits: Any) -> AsyncIterator[str]:
+    """The address of a gateway in this process."""
+    changed = replace(Limits(), **limits)
+    server = server_of(application(Network(model), access, changed, watched), changed)
+    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+        serving = asyncio.create_task(server.serve([listener]))
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.should_exit = True
+            await serving
+
+
+@asynccontextmanager
+async def asked(model: Model, access: Access = LOCAL, **limits: Any) -> AsyncIterator[aiohttp.ClientSession]:
+    """A client of such a gateway."""
+    async with served(model, access, **limits) as address, aiohttp.ClientSession(address) as session:
+        yield session
+
+
+async def post(session: aiohttp.ClientSession, path: str, **body: Any) -> tuple[int, Any]:
+    """Status and body."""
+    async with session.post(path, json=body) as response:
+        return response.status, await response.json()
+
+
+async def events(session: aiohttp.ClientSession, path: str, **body: Any) -> list[str]:
+    """The data of all events, and comments, in a stream."""
+    async with session.post(path, json=body | {"stream": True}) as response:
+        assert response.status == 200, await response.text()
+        assert response.headers["Content-Type"].startswith("text/event-stream")
+        return (await response.text()).removesuffix("\n\n").split("\n\n")

@@ -1,0 +1,167 @@
+"""Answers do not depend on what else is asked, nor on what the caches hold."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+
+from dcnr.config import LIMITS
+from dcnr.inference.decoder import Decoder
+from dcnr.inference.engine import Engine, compute
+from dcnr.inference.logits import choose
+from dcnr.model.analysis import analyse
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.protocol.messages import Ask, Sampling
+from dcnr.trust.responses import AnswerReceipt
+from tests.inference.texts import text_of, weights_of
+
+DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
+DECODER = Decoder(rewritten(analyse(DEFINITION), SERVING), weights_of(DEFINITION), slots=8)
+TEXT = text_of(DEFINITION, 150)
+ASK = Ask(serving="", token="", prompt=tuple(TEXT[:100]), max_tokens=12, sampling=Sampling(seed=3), logprobs=2)
+
+
+def engine(answers_at_once=4):
+    for slot in range(8):
+        DECODER.free(slot)
+    limits = replace(LIMITS, answers_at_once=answers_at_once)
+    return Engine(slots=range(8), positions=40 * 64, context=200, limits=limits)
+
+
+def step(engine, decoder=DECODER):
+    work = engine.begin()
+    (logits,) = compute(decoder, work)
+    return engine.finish(choose(logits, work.questions, 90))
+
+
+def answers(engine, asks):
+    """All parts of each answer."""
+    for number, ask in enumerate(asks):
+        assert engine.ask(number, ask)
+    found = {number: [] for number in range(len(asks))}
+    while engine.ready:
+        for number, part in step(engine):
+            found[number].append(part)
+    assert all(parts[-1].finish and not any(part.finish for part in parts[:-1]) for parts in found.values())
+    return list(found.values())
+
+
+def tokens(parts):
+    return [token for part in parts for token in part.tokens]
+
+
+def scores(parts):
+    return [score for part in parts for score in part.logprobs]
+
+
+def test_an_answer_is_the_same_alone_in_a_batch_and_continued():
+    (expected,) = answers(engine(), [ASK])
+    assert len(tokens(expected)) == 12
+    others = [
+        replace(ASK, prompt=tuple(TEXT[start : start + 7 * start + 1]), max_tokens=5 + start) for start in range(7)
+    ]
+    busy = engine()
+    for found in (answers(busy, [*others, ASK])[-1], answers(busy, [ASK])[0]):
+        assert (tokens(found), scores(found)) == (tokens(expected), scores(expected))
+    for given in (1, 5, 11):
+        continued = replace(ASK, prompt=(*ASK.prompt, *tokens(expected)[:given]), given=given)
+        (found,) = answers(engine(), [continued])
+        assert tokens(found) == tokens(expected)[given:]
+
+
+def test_tokens_of_the_prompt_have_the_probabilities_with_which_they_are_drawn():
+    (written,) = answers(engine(), [ASK])
+    whole = (*ASK.prompt, *tokens(written))
+    (read,) = answers(engine(), [replace(ASK, prompt=whole, max_tokens=0, prompt_logprobs=True)])
+    found = [score for part in read for score in part.prompt_logprobs]
+    assert [score.token for score in found] == list(whole[1:])
+    assert found[-12:] == scores(written)
+    assert read[-1].finish == "length"
+
+
+def test_a_stop_token_ends_an_answer():
+    (expected,) = answers(engine(), [ASK])
+    last = tokens(expected)[3]
+    (found,) = answers(engine(), [replace(ASK, stop=(last,))])
+    assert tokens(found) == tokens(expected)[: tokens(expected).index(last) + 1]
+    assert found[-1].finish == "stop"
+
+
+def test_cancelled_answers_make_room():
+    busy = engine(answers_at_once=1)
+    busy.ask(1, ASK)
+    busy.ask(2, ASK)
+    step(busy)
+    assert (busy.running, busy.waiting) == (1, 1)
+    busy.cancel(1)
+    assert {number for number, _ in step(busy)} == {2}
+
+
+def test_an_answer_can_be_cancelled_while_it_is_computed():
+    busy = engine()
+    busy.ask(1, ASK)
+    work = busy.begin()
+    busy.cancel(1)
+    (logits,) = compute(DECODER, work)
+    busy.finish(choose(logits, work.questions, 90))
+    assert (busy.running, busy.ready) == (0, False)
+
+
+def test_an_answer_without_tokens_is_complete_at_once():
+    assert not engine().ask(1, replace(ASK, max_tokens=0))
+
+
+def test_weights_that_are_no_numbers_are_noticed():
+    from dcnr.errors import ComputeError
+
+    broken = {name: torch.full_like(tensor, float("nan")) for name, tensor in weights_of(DEFINITION).items()}
+    decoder = Decoder(rewritten(analyse(DEFINITION), SERVING), broken, precision="float32", slots=8)
+    one = engine()
+    one.ask(1, ASK)
+    with pytest.raises(ComputeError, match="not finite"):
+        step(one, decoder)
+
+
+@pytest.mark.parametrize("given", [0, 4])
+@pytest.mark.parametrize(
+    "sampling",
+    [Sampling(seed=3), Sampling(temperature=0.0), Sampling(seed=5, repetition_penalty=1.3, frequency_penalty=0.5)],
+)
+def test_tokens_that_are_drawn_again_are_the_same_up_to_a_wrong_one(sampling, given):
+    ask = replace(ASK, sampling=sampling, logprobs=-1)
+    (expected,) = answers(engine(), [ask])
+    written, busy = tokens(expected), engine()
+    for wrong in (None, 7):
+        text = [token if place != wrong else (token + 1) % 90 for place, token in enumerate(written)]
+        question = replace(ask, prompt=(*ask.prompt, *text), given=12, max_tokens=12)
+        assert busy.ask(1, question, again=12 - given)
+        assert busy.ask(2, ask)
+        found = {1: [], 2: []}
+        while busy.ready:
+            for number, part in step(busy):
+                found[number] += part.tokens
+        assert found[2] == written
+        last = 12 if wrong is None else wrong + 1
+        assert (len(found[1]), found[1][: last - given]) == (12 - given, written[given:last])
+
+
+@pytest.mark.parametrize("sampling", [Sampling(temperature=0), Sampling(seed=3), Sampling(seed=3, top_k=5)])
+def test_min_tokens_suppresses_stop_tokens_also_after_a_failover_and_in_an_audit(sampling):
+    free = tokens(answers(engine(), [replace(ASK, sampling=sampling)])[0])
+    ask = replace(ASK, sampling=sampling, stop=(free[0], free[2], -1, 5000), min_tokens=8)
+    found = tokens(answers(engine(), [ask])[0])
+    assert len(found) > 8
+    assert not set(found[:8]) & set(ask.stop)
+    assert tokens(answers(engine(), [replace(ask, prompt=(*ask.prompt, *found[:3]), given=3)])[0]) == found[3:]
+    receipt = AnswerReceipt.from_bytes(AnswerReceipt.of(ask, "peer", "class", 90, found).to_bytes())
+    auditor, again = engine(), []
+    auditor.ask(0, receipt.question, again=len(found))
+    while auditor.ready:
+        again += tokens(part for _, part in step(auditor))
+    assert again == found
+
+
+def test_to_suppress_every_token_harms_nobody():
+    (found,) = answers(engine(), [replace(ASK, stop=tuple(range(90)), min_tokens=5)])
+    assert found[-1].finish == "stop"

@@ -1,0 +1,132 @@
+"""The process that answers: how much it computes at a time, and what it does if another part of its model is lost."""
+
+from itertools import pairwise
+from queue import Empty
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+from dcnr.config import LIMITS
+from dcnr.errors import Unavailable
+from dcnr.inference.stage_messages import pack_chosen, unpack_work
+from dcnr.protocol.messages import Ask, Sampling
+from dcnr.roles import serving
+from dcnr.runtime import frames
+from dcnr.transport.grpc.codec import to_proto
+
+VOCABULARY = 90
+
+
+class Over(Exception):
+    """There is nothing left to do."""
+
+
+class Process:
+    """Its time passes when it computes, waits, or gets something from another part."""
+
+    context, position_bytes = 2000, 1
+    kernels = SimpleNamespace(serving_class="c")
+
+    def __init__(self, monkeypatch, rows_per_s, parts=1):
+        self.now, self.rows_per_s, self.parts = 0.0, rows_per_s, parts
+        self.leaving = () if parts == 1 else (("x", 0),)
+        self.steps, self.inbox = [], []
+        monkeypatch.setattr(serving, "time", self)
+
+    def run(self, *asks):
+        self.inbox += [(frames.DATA, n, to_proto(ask).SerializeToString()) for n, ask in enumerate(asks)]
+        model = serving.LoadedModel(
+            decoder=self, positions=100_000, vocabulary=VOCABULARY, read=VOCABULARY, parts=self.parts, part=0,
+            passed_on=frozenset(), row_bytes=16,
+        )  # fmt: skip
+        serving._Answers(model, self, self).run()
+
+    def perf_counter(self):
+        return self.now
+
+    monotonic = perf_counter
+
+    # --- decoder ---
+
+    def step(self, rows, wanted=None, entering=()):
+        self.steps.append(len(rows))
+        self.now += len(rows) / self.rows_per_s
+        return (torch.zeros(len(rows if self.leaving else wanted or ()), VOCABULARY),)
+
+    def free(self, slot):
+        pass
+
+    # --- inbox ---
+
+    def empty(self):
+        return not self.inbox
+
+    def get(self, timeout=None):
+        if self.inbox:
+            return self.inbox.pop(0)
+        if timeout is None:
+            raise Over
+        self.now += timeout
+        raise Empty
+
+    # --- output ---
+
+    def write(self, data):
+        """The other part of the model only answers for the first group."""
+        kind, _, _ = frames.unpack(data[: frames.HEAD_BYTES])
+        if kind == frames.PART:
+            group, work, _ = unpack_work(data[frames.HEAD_BYTES :])
+            if group == 0:
+                self.now += 0.1
+                self.inbox.append((frames.PART, 0, pack_chosen(group, [(7, None) for _ in work.questions])))
+
+    def flush(self):
+        pass
+
+
+def ask(prompt, answer):
+    return Ask(serving="", token="", prompt=(5,) * prompt, max_tokens=answer, sampling=Sampling(temperature=0.0))
+
+
+@pytest.mark.parametrize(("rows_per_s", "most"), [(10.0, 30), (1000.0, LIMITS.prompt_rows)])
+def test_a_slow_machine_gives_signs_of_life_while_it_reads_a_prompt(monkeypatch, rows_per_s, most):
+    process = Process(monkeypatch, rows_per_s)
+    with pytest.raises(Over):
+        process.run(ask(1000, 3))
+    assert max(process.steps) == pytest.approx(most, abs=1)
+    assert max(process.steps) / rows_per_s < LIMITS.answer_silence_s - LIMITS.answer_alive_s
+    assert sum(process.steps) > 1000
+
+
+def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
+    signs = []
+
+    class Slow(Process):
+        def step(self, rows, wanted=None, entering=()):
+            if self.inbox == [] and len(rows) > 1:
+                for _ in range(50):
+                    self.now += LIMITS.answer_alive_s
+                    self.answers._sign()
+            return super().step(rows, wanted, entering)
+
+        def write(self, data):
+            kind, number, size = frames.unpack(data[: frames.HEAD_BYTES])
+            if kind == frames.DATA and size == 0:
+                signs.append((self.now, number))
+
+    process = Slow(monkeypatch, 1000.0)
+    before = serving._Answers.run
+    monkeypatch.setattr(serving._Answers, "run", lambda self: (setattr(process, "answers", self), before(self)))
+    with pytest.raises(Over):
+        process.run(ask(10, 2))
+    times = [at for at, _ in signs]
+    assert max(later - at for at, later in pairwise(times)) < LIMITS.answer_silence_s
+    assert LIMITS.answer_step_s - 2 * LIMITS.answer_alive_s <= times[-1] - times[0] < LIMITS.answer_step_s
+
+
+def test_a_lost_part_is_noticed_while_other_answers_go_on(monkeypatch):
+    process = Process(monkeypatch, 1e6, parts=2)
+    with pytest.raises(Unavailable, match="another pipeline stage of the model does not answer"):
+        process.run(ask(10, 1000), ask(10, 1000))
+    assert process.now < LIMITS.part_silence_s + 1

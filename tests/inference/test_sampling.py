@@ -1,0 +1,135 @@
+"""Tokens that are drawn from logits."""
+
+import math
+from collections import Counter
+
+import pytest
+import torch
+
+from dcnr.errors import ComputeError
+from dcnr.inference.sampler import LOGPROB_LEAST, Sampler, draw, logprobs
+
+SIZE = 1000
+LOGITS = torch.randn(SIZE, generator=torch.Generator().manual_seed(3)) * 2
+
+
+def _drawn(count=400, logits=LOGITS, vocabulary=SIZE, **settings):
+    samplers = [Sampler(seed=seed, **settings) for seed in range(count)]
+    return draw(logits.expand(count, -1), samplers, [7] * count, vocabulary)
+
+
+def _ordered():
+    order = LOGITS.argsort(descending=True).tolist()
+    return order, LOGITS.double().softmax(0)[order].cumsum(0).tolist()
+
+
+def test_without_temperature_the_most_probable_token_is_taken():
+    assert set(_drawn(3, temperature=0.0)) == set(_drawn(3, top_k=1)) == {int(LOGITS.argmax())}
+
+
+@pytest.mark.parametrize("settings", [{}, {"top_k": 999}, {"top_p": 0.9999}, {"min_p": 1e-9}])
+def test_tokens_have_their_probability(settings):
+    found = Counter(_drawn(4000, temperature=0.5, **settings))
+    expected = (LOGITS / 0.5).softmax(0)
+    for token in expected.topk(5).indices.tolist():
+        share = float(expected[token])
+        assert abs(found[token] / 4000 - share) < 5 * math.sqrt(share / 4000)
+
+
+def test_top_k_keeps_the_most_probable():
+    order, _ = _ordered()
+    assert set(_drawn(2000, temperature=5.0, top_k=5)) == set(order[:5])
+    assert set(_drawn(2000, temperature=5.0, top_k=200)) <= set(order[:200])
+
+
+@pytest.mark.parametrize("share", [0.05, 0.3, 0.9])
+def test_top_p_keeps_the_smallest_set(share):
+    order, sums = _ordered()
+    kept = next(index for index, total in enumerate(sums) if total >= share) + 1
+    found = set(_drawn(3000, top_p=share))
+    assert found <= set(order[:kept])
+    assert len(found) > kept / 3
+
+
+def test_top_p_is_a_share_of_the_top_k():
+    order, sums = _ordered()
+    kept = next(index for index, total in enumerate(sums) if total >= 0.5 * sums[99]) + 1
+    assert set(_drawn(2000, top_k=100, top_p=0.5)) <= set(order[:kept])
+    assert kept < next(index for index, total in enumerate(sums) if total >= 0.5)
+
+
+def test_min_p_keeps_what_is_almost_as_probable_as_the_first():
+    kept = {token for token in range(SIZE) if LOGITS[token] >= LOGITS.max() + math.log(0.2)}
+    found = set(_drawn(2000, min_p=0.2))
+    assert found <= kept
+    assert len(found) > 1
+    assert set(_drawn(20, min_p=1.0)) == {int(LOGITS.argmax())}
+
+
+def test_penalties():
+    logits = torch.tensor([[3.0, 2.9, -1.0, 1.0]])
+
+    def best(**settings):
+        return draw(logits, [Sampler(temperature=0.0, **settings)], [0], 4)[0]
+
+    assert best(repetition_penalty=1.2, prompt=[0]) == 1
+    assert best(presence_penalty=0.5, prompt=[0]) == 0
+    assert best(presence_penalty=0.5, answer=[0]) == 1
+    assert best(frequency_penalty=0.06, answer=[0]) == 0
+    assert best(frequency_penalty=0.06, answer=[0, 0]) == 1
+    changed = Sampler(repetition_penalty=2.0, prompt=[0, 2]).penalise(logits[0])
+    assert changed.tolist() == pytest.approx([1.5, 2.9, -2.0, 1.0])
+    sampler = Sampler(temperature=0.0, presence_penalty=0.5)
+    sampler.add(0)
+    assert draw(logits, [sampler], [0], 4) == [1]
+
+
+def test_a_token_depends_on_its_own_row_alone():
+    settings = [
+        {"temperature": 0.0},
+        {},
+        {"top_p": 0.8},
+        {"top_k": 300, "top_p": 0.99},
+        {"min_p": 0.01, "temperature": 2.0},
+        {"presence_penalty": 1.0, "answer": [4, 5]},
+    ] * 3
+    rows = torch.randn(len(settings), SIZE, generator=torch.Generator().manual_seed(4))
+    samplers = [Sampler(seed=seed, **chosen) for seed, chosen in enumerate(settings)]
+    together = draw(rows, samplers, list(range(len(settings))), SIZE)
+    assert together == [draw(rows[i : i + 1], [samplers[i]], [i], SIZE)[0] for i in range(len(settings))]
+    assert logprobs(rows, together, 3, SIZE) == [
+        logprobs(rows[i : i + 1], [t], 3, SIZE)[0] for i, t in enumerate(together)
+    ]
+
+
+def test_tokens_that_the_tokenizer_lacks_are_never_drawn():
+    logits = LOGITS.clone()
+    logits[900:] = 50.0
+    assert max(_drawn(300, logits, 900, temperature=3.0)) < 900
+    assert _drawn(1, logits, 900, temperature=0.0) == [int(LOGITS[:900].argmax())]
+    assert all(token < 900 for token, _ in logprobs(logits[None], [0], 20, 900)[0].top)
+
+
+def test_logprobs_are_those_of_the_unchanged_logits():
+    logits = LOGITS.clone()
+    logits[5] = -math.inf
+    best = int(logits.argmax())
+    found, impossible = logprobs(logits.expand(2, -1), [best, 5], 4, SIZE)
+    assert found.top[0] == (best, found.logprob)
+    assert found.logprob == pytest.approx(float(logits.log_softmax(0)[best]), abs=1e-5)
+    assert len(found.top) == 4
+    assert impossible.logprob == -9999.0
+
+
+def test_logits_that_are_no_numbers_are_an_error():
+    with pytest.raises(ComputeError, match="not finite"):
+        draw(torch.full((1, 4), math.nan), [Sampler()], [0], 4)
+
+
+def test_the_lowest_temperatures_take_the_most_probable_token():
+    logits = torch.tensor([[0.0, 3.0, 1.0]])
+    assert draw(logits, [Sampler(temperature=1e-60, seed=1)], [5], 3) == [1]
+
+
+def test_a_token_that_the_model_cannot_write_is_impossible():
+    assert logprobs(torch.zeros(1, 4), [6], 1, 4)[0].logprob == LOGPROB_LEAST

@@ -1,0 +1,51 @@
+"""Which models generate with cached keys and values."""
+
+import pytest
+
+from dcnr.model.analysis import analyse
+from dcnr.model.builder import Graph
+from dcnr.model.kv_cache_support import recomputed, serving_bytes
+from dcnr.model.templates import gpt, llama, mlp, published
+
+
+@pytest.mark.parametrize("template", [gpt, llama, published])
+def test_templates_are_computed_by_position(template):
+    assert recomputed(analyse(template(layers=1, dim=8, heads=2, vocab=9, context=4).definition())) == ""
+
+
+def _model(mix):
+    graph = Graph("test", "float32", "")
+    x = graph.embedder(graph.input("tokens", [6], "int64", column="tokens"), vocab_size=9, dim=6)
+    graph.output("logits", graph.linear(mix(graph, x), out_dim=9))
+    return analyse(graph.definition())
+
+
+@pytest.mark.parametrize(
+    ("mix", "reason"),
+    [
+        (lambda g, x: g.transpose(x, axes=(1, 0), id="it"), "VNode 'it' of type 'transpose' mixes positions"),
+        (lambda g, x: g.matmul(x, x, id="it"), "VNode 'it' of type 'matmul' mixes positions"),
+        (lambda g, x: g.mask(x, id="it"), "VNode 'it' of type 'mask' mixes positions"),
+        (lambda g, x: g.stack(x, x, axis=0, id="it"), "VNode 'it' of type 'stack' mixes positions"),
+        (lambda g, x: g.slice(x, axis=0, start=1, id="it"), "VNode 'it' of type 'slice' mixes positions"),
+        (lambda g, x: g.reshape(x, target_shape=(3, 12), id="it"), "VNode 'it' of type 'reshape' mixes positions"),
+        (lambda g, x: g.attention(x, num_heads=1, causal=False, id="it"), "VNode 'it' attends to later positions"),
+    ],
+)
+def test_the_reason_names_the_node(mix, reason):
+    assert recomputed(_model(mix)) == reason
+
+
+def test_models_without_tokens_are_refused():
+    assert recomputed(analyse(mlp(4, [8], 2).definition())) == (
+        "the model does not have exactly one input, a sequence of tokens"
+    )
+
+
+def test_memory_follows_from_precision_and_heads():
+    network = analyse(llama(layers=2, dim=8, heads=2, vocab=90, context=4, tied=True).definition())
+    half, position = serving_bytes(network, "fp16")
+    # The head has a copy of the table.
+    assert half == 2 * (network.parameter_count + 90 * 8)
+    assert position == 2 * 8 * 1 * 4, "layers, a key and a value, heads of these, and their size"
+    assert serving_bytes(network, "float32") == (2 * half, position)

@@ -1,0 +1,105 @@
+"""Members offer themselves to the leader of a group, which calls them."""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.errors import ComputeError, Refused, Unreachable
+from dcnr.protocol.messages import Capabilities
+from dcnr.transport.grpc.group import Leader, PartClient, Secret, lend
+from tests.waiting import until
+
+SECRET, OTHER = "0" * 32, "1" * 32
+OWN = Capabilities(
+    cores=1,
+    memory_bytes=1000,
+    architecture="",
+    numeric_class="same",
+    class_facts=(),
+    gflops=1.0,
+    threads=2,
+    node_types=("linear",),
+    contributing_class="same",
+)
+
+
+class Echo:
+    def execute(self, parcel):
+        if parcel[0] == "fail":
+            raise ComputeError("it does not fit", "head")
+        return parcel
+
+
+async def leading():
+    changes = asyncio.Queue()
+    leader = Leader(Secret(SECRET), OWN, changes.put_nowait)
+    return leader, f"127.0.0.1:{await leader.listen('127.0.0.1:0')}", changes
+
+
+def lending(address, secret=SECRET, own=OWN):
+    return asyncio.create_task(asyncio.to_thread(lend, Secret(secret), address, own, Echo(), lambda: None))
+
+
+async def test_a_member_answers_its_leader_and_nobody_else():
+    leader, address, changes = await leading()
+    lent = lending(address)
+    (member,) = await changes.get()
+    assert (member.memory_bytes, member.threads) == (1000, 2)
+    client, stranger = PartClient(Secret(SECRET), member.address), PartClient(Secret(OTHER), member.address)
+    try:
+        parcel = "head", [b"", bytes(range(251)) * (LIMITS.chunk_bytes // 100), b"end"]
+        assert await asyncio.to_thread(client.call, parcel) == parcel
+        with pytest.raises(ComputeError, match="does not fit") as failed:
+            await asyncio.to_thread(client.call, ("fail", []))
+        assert failed.value.vnode == "head"
+        with pytest.raises(Unreachable):
+            await asyncio.to_thread(stranger.call, parcel)
+    finally:
+        await leader.close()
+    with pytest.raises(Unreachable):
+        await lent
+    assert await changes.get() == ()
+    with pytest.raises(Unreachable):
+        await asyncio.to_thread(client.call, parcel)
+    client.close()
+    stranger.close()
+
+
+async def test_a_member_hears_once_why_it_is_idle():
+    leader, address, changes = await leading()
+    heard, loop = asyncio.Queue(), asyncio.get_running_loop()
+    idle = partial(loop.call_soon_threadsafe, heard.put_nowait)
+    lent = asyncio.create_task(asyncio.to_thread(lend, Secret(SECRET), address, OWN, Echo(), lambda: None, idle))
+    try:
+        (member,) = await changes.get()
+        leader.note(member.address, "untrusted")
+        assert await heard.get() == "untrusted"
+        leader.note(member.address, "untrusted")
+        await asyncio.to_thread(until, leader._notes[member.address].empty)
+        leader.note(member.address, "")
+        assert await heard.get() == ""
+    finally:
+        await leader.close()
+    with pytest.raises(Unreachable):
+        await lent
+
+
+@pytest.mark.parametrize(
+    ("secret", "own", "reason"),
+    [
+        (OTHER, OWN, "does not have this secret"),
+        (SECRET, replace(OWN, contributing_class="other"), "its numeric class is same, that of this machine other"),
+        (SECRET, replace(OWN, node_types=()), "lacks some of its node types"),
+    ],
+)
+async def test_a_machine_that_does_not_fit_is_refused(secret, own, reason):
+    leader, address, changes = await leading()
+    try:
+        with pytest.raises(Refused, match=reason):
+            await lending(address, secret, own)
+    finally:
+        await leader.close()
+    assert changes.empty()
