@@ -28,7 +28,7 @@ from dcnr.orchestrator.placement.problem import candidate
 from dcnr.orchestrator.placement.search import solve
 from dcnr.protocol.messages import Capabilities, Location
 from dcnr.session.events import StepDone
-from dcnr.session.log import Author, Base, Entry, Fold, Kind, Spot, placed
+from dcnr.session.log import Author, Base, Entry, Kind, SessionState, Spot, placed
 from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.record import Record
 from tests.cli.test_nodes import node
@@ -211,7 +211,7 @@ class Restarted:
     def __init__(self, **why: dict[str, str]) -> None:
         spot = Spot(peer=PeerId("p" * 64), incarnation=Incarnation(boot=1, nonce=""), worker=0, numeric_class="c")
         placement = {VNodeId(vnode): spot for vnode in ("tok", "stack", "loss")}
-        folded = placed(Fold(), index=LogIndex(2), placement=placement, window=2, base=Base()).to_json()
+        folded = placed(SessionState(), index=LogIndex(2), placement=placement, window=2, base=Base()).to_json()
         author = Author(peer=PeerId("o"), incarnation=spot.incarnation)
         entry = Entry(
             index=LogIndex(2), kind=Kind.PLACE, author=author, epoch=Epoch(1), nonce="", body={"folded": folded, **why}

@@ -167,7 +167,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
     context: Any = SimpleNamespace(auditors=auditors, id="s", opens=None)
     spot = SimpleNamespace(peer="audited", numeric_class="one")
     audit: Any = SimpleNamespace(
-        interval=SimpleNamespace(fold=SimpleNamespace(placement={"vnode": spot})),
+        interval=SimpleNamespace(state=SimpleNamespace(placement={"vnode": spot})),
         host=SimpleNamespace(peer="audited"),
         accounts=(),
         draws=[None],

@@ -23,7 +23,7 @@ def test_the_initial_state_counts_while_it_is_near(
     commits: list[int], checkpoint_every: int, expected: list[int]
 ) -> None:
     owner: Any = SimpleNamespace(
-        fold=SimpleNamespace(commits=[SimpleNamespace(step=step) for step in commits]),
+        state=SimpleNamespace(commits=[SimpleNamespace(step=step) for step in commits]),
         recipe=SimpleNamespace(checkpoint_every=checkpoint_every),
     )
     assert Corrections(owner).kept(3) == expected

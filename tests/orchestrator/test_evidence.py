@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.evidence import Accusation, Archive
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey
-from dcnr.session.log import Author, Fold, object_key
+from dcnr.session.log import Author, SessionState, object_key
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
 from dcnr.trust.receipts import RECEIPT, Account
@@ -63,7 +63,7 @@ class Office:
             record=Sha256(hashlib.sha256(RECORD.to_bytes()).hexdigest()),
         )  # fmt: skip
         accusation = Accusation(
-            fold=Fold(),
+            state=SessionState(),
             host=account.peer,
             definition=NETWORK.definition,
             record=RECORD,

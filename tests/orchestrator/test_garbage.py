@@ -44,7 +44,7 @@ def named(stage: Stage) -> set[str]:
     objects = stage.world.store.objects
     return {
         object_key(session, state.sha256)
-        for commit in stage.checkers.fold.commits
+        for commit in stage.checkers.state.commits
         if commit.manifest is not None
         for state in Manifest.from_bytes(objects[manifest_key(session, commit.manifest)]).states.values()
     }
@@ -78,7 +78,7 @@ def test_a_running_session_goes_on_and_ends_with_its_commits_whole(every: int, d
     stage.run_to_end()
     assert "Rollback" not in [Entry.from_bytes(entry).kind.value for entry in stage.entries()]
     assert stage.client.ended == "finished"
-    for commit in stage.checkers.fold.commits:
+    for commit in stage.checkers.state.commits:
         stage.checkers.restorable(commit)
 
 
@@ -122,7 +122,7 @@ def test_a_session_finishes_though_its_last_evaluation_ends_while_garbage_is_loo
     stage.run_until("orchestrator tells: step_done step=4")
     machine: Any = stage.orchestrator.machine
     (owner,) = machine._sessions.owners.values()
-    stage.run_till(lambda: owner.fold.commits and not owner.checkpoints.busy, "the last commit is verified")
+    stage.run_till(lambda: owner.state.commits and not owner.checkpoints.busy, "the last commit is verified")
     assert owner.evaluations.busy
     stage.slow_store(1.0)
     message = m.CollectGarbage(session=stage.session, delete=False)

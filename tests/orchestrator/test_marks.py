@@ -205,7 +205,7 @@ def test_a_move_begins_from_the_newest_state_though_a_commit_came_while_it_was_w
     move, (base,) = entries(stage)[-1], bases(stage, "Move")
     assert base == steps_told(stage)[-1], "no step is withdrawn"
     chosen = manifest(stage, move)
-    assert chosen.previous == stage.checkers.fold.commits[0].manifest
+    assert chosen.previous == stage.checkers.state.commits[0].manifest
     assert [step for step, _ in chosen.losses] == list(range(11, base + 1))
     stage.slow_store(0.002)
     finished_well(stage)
@@ -224,7 +224,7 @@ def test_a_mark_that_is_older_than_a_commit_is_no_base_though_the_commit_is_dama
     owner.go_on()
     stage.run_until("orchestrator tells: checkpoint_committed step=10 index=3")
     assert mark.step < 10
-    owner.log.fold = replace(owner.fold, commits=())
+    owner.log.state = replace(owner.state, commits=())
     assert owner.marks.base() is None
 
 

@@ -53,7 +53,7 @@ def test_all_evaluations_are_sent_after_the_end_and_after_a_restart(recipe: Reci
 
 def test_the_evaluations_of_an_earlier_owner_precede_those_of_the_new_one() -> None:
     stage = Stage(pnodes=1, recipe=EVALUATED, compute_s=0.2)
-    stage.run_till(lambda: stage.checkers.fold.validation.get("step") == 10)
+    stage.run_till(lambda: stage.checkers.state.validation.get("step") == 10)
     restart(stage)
     stage.run_to_end()
     steps = [result["step"] for result in evaluations(stage)]
@@ -94,7 +94,7 @@ def test_the_only_updater_says_what_a_second_one_needs() -> None:
 def test_the_only_updater_names_a_pnode_that_qualifies_as_the_second() -> None:
     stage = data_parallel(1 << 30, 1 << 30, 1 << 30)
     assert second_updaters(stage) == []
-    (twin,) = stage.checkers.fold.twins.values()
+    (twin,) = stage.checkers.state.twins.values()
     stage.kill(next(pnode for pnode in stage.pnodes if pnode.peer == twin.peer))
     stage.run_until("orchestrator tells: updater_lost")
     (text,) = second_updaters(stage)

@@ -226,7 +226,7 @@ def test_steps_are_told_although_the_newest_manifest_is_damaged_before_a_restart
     stage = Stage(pnodes=2, recipe=Recipe(steps=4, batch_size=1, microbatches=1, checkpoint_every=1))
     stage.run_until(f"log {2 + commits}: Commit")
     stage.kill(stage.orchestrator)
-    newest = stage.checkers.fold.commits[-1]
+    newest = stage.checkers.state.commits[-1]
     assert newest.manifest is not None
     session = stage.checkers.session
     assert session is not None
@@ -264,9 +264,9 @@ def test_an_answer_to_an_older_withdrawal_starts_nothing() -> None:
     stage.run_until("orchestrator tells: step_done step=1")
     owner = next(iter(stage.orchestrator.machine._sessions.owners.values()))
     peer = stage.pnodes[0].peer
-    for epoch, before in ((owner.epoch, owner.fold.instance - 1), (owner.epoch - 1, owner.fold.instance)):
+    for epoch, before in ((owner.epoch, owner.state.instance - 1), (owner.epoch - 1, owner.state.instance)):
         owner.hosting.unwithdrawn = {peer}
         owner.withdrawn(peer, m.Withdrawn(session=owner.id, epoch=epoch, before=before))
         assert owner.hosting.unwithdrawn
-    owner.withdrawn(peer, m.Withdrawn(session=owner.id, epoch=owner.epoch, before=owner.fold.instance))
+    owner.withdrawn(peer, m.Withdrawn(session=owner.id, epoch=owner.epoch, before=owner.state.instance))
     assert not owner.hosting.unwithdrawn

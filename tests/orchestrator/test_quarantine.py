@@ -137,7 +137,7 @@ def test_a_session_waits_for_a_pnode_whose_results_it_does_not_trust(*, apart: b
         owner.audits.wrong.add(one)
     base = RestorePoint(step=0, states={})
     Corrections(owner).wrong(
-        Wrong(instance=owner.fold.instance, step=1, base=base, reason="they contradict each other")
+        Wrong(instance=owner.state.instance, step=1, base=base, reason="they contradict each other")
     )
     stage.run_until("orchestrator tells: waiting")
     stage.run_for(15.0 if apart else 35.0)
@@ -166,7 +166,7 @@ def test_one_pnode_cannot_end_a_session_by_failing_before_and_after_a_restart_of
     hosts = []
     for _ in range(3):
         owner = owner_at(stage)
-        vnode, spot = next(iter(owner.fold.placement.items()))
+        vnode, spot = next(iter(owner.state.placement.items()))
         hosts.append(spot.peer)
         stage.world.watch.causes += 1
         owner.failures.task_failed(vnode, 2500, "no memory")

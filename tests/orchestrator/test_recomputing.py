@@ -34,14 +34,14 @@ class Clock:
             limits=LIMITS,
         )
         audit: Any = SimpleNamespace(
-            interval=SimpleNamespace(first=1, instance=Instance(2), fold=None),
+            interval=SimpleNamespace(first=1, instance=Instance(2), state=None),
             accounts=(SimpleNamespace(received={}, grad_scale=0.5),) * STEPS,
             microbatches=1,
             segments=1,
             host=SimpleNamespace(peer=PeerId("audited")),
             took_s=30.0,
         )
-        opens: Any = SimpleNamespace(messages=lambda fold, step, microbatch: {})
+        opens: Any = SimpleNamespace(messages=lambda state, step, microbatch: {})
         self.recomputation = WithoutTicket(
             effects=self.effects, audit=audit, auditor=PeerId("auditor"), opens=opens, then=self.outcomes.append
         )

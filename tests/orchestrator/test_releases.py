@@ -159,14 +159,14 @@ def test_a_pnode_of_an_earlier_version_gets_no_session_that_begins_with_a_releas
     old.capabilities = replace(old.capabilities, features=tuple(name for name in FEATURES if name != RELEASES))
     stage.world.planner = solve
     stage.run_to_end()
-    assert {spot.peer for spot in stage.checkers.fold.placement.values()} == {new.peer}
+    assert {spot.peer for spot in stage.checkers.state.placement.values()} == {new.peer}
 
 
 def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     recipe = replace(RECIPE, steps=400)
     stage = Stage(pnodes=2, recipe=recipe, limits=OFTEN, compute_s=0.02)
-    stage.run_till(lambda: len(stage.checkers.fold.commits) > 1)
-    step = stage.checkers.fold.newest().step
+    stage.run_till(lambda: len(stage.checkers.state.commits) > 1)
+    step = stage.checkers.state.newest().step
     stage.slow_store(0.1)  # Newer checkpoints replace this one before it is copied.
     first = promote(stage, stage.session, step, "first")
     stage.slow_store(0.002)
@@ -179,7 +179,7 @@ def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     }
     assert promote(stage, stage.session, step, "first").releases == (entry,)
     assert "no checkpoint of step 999" in promote(stage, stage.session, 999, "second").reason
-    newer = stage.checkers.fold.newest().step
+    newer = stage.checkers.state.newest().step
     second = Release.from_bytes(promote(stage, stage.session, newer, "second").releases[0].description)
     assert names(stage, CURRENT) == ["second"]
     (refusal,) = stage.ask(m.DeleteRelease(release=second.id))

@@ -36,7 +36,7 @@ from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import Manifest, StoredState
-from dcnr.session.log import Author, Fold
+from dcnr.session.log import Author, SessionState
 from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.release import weights_key
 from tests.orchestrator.test_session_log import ME
@@ -82,7 +82,7 @@ class Bench:
             id=record.id,
             record=record,
             network=self.network,
-            state=Fold(),
+            state=SessionState(),
             targets=Targets({}),
             evaluate=lambda *_: None,
             auditors=Auditors(self.effects, Draws(self.effects, lambda: False), None),

@@ -28,7 +28,7 @@ from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import Manifest, StoredState
 from dcnr.session.events import Evaluated
-from dcnr.session.log import Author, Base, Fold
+from dcnr.session.log import Author, Base, SessionState
 from dcnr.session.recipe import FEATURES, Recipe
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
@@ -117,7 +117,7 @@ class Bench:
             id=record.id,
             record=record,
             network=found,
-            state=Fold(),
+            state=SessionState(),
             targets=Targets({}),
             evaluate=self.serving.evaluate,
             auditors=Auditors(self.effects, Draws(self.effects, lambda: False), None),
@@ -300,7 +300,7 @@ def a_trained_generator() -> Bench:
         losses=(),
         previous=None,
     )
-    bench.owner.log.fold = replace(bench.owner.fold, commits=(commit,))
+    bench.owner.log.state = replace(bench.owner.state, commits=(commit,))
     return bench
 
 

@@ -12,7 +12,7 @@ from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId, SessionId
 from dcnr.machine import StoreCreate, StoreTaken
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog, add_up
-from dcnr.session.log import FOLDED, Author, Entry, Fold, Kind, fold, head_key, log_key
+from dcnr.session.log import FOLDED, Author, Entry, Kind, SessionState, apply_entry, head_key, log_key
 from dcnr.session.recipe import Recipe
 from tests.orchestrator.shelf import Alone, Shelf
 from tests.scenarios.stage import Stage
@@ -60,7 +60,7 @@ def goes_on_from_the_log(orchestrator: Alone) -> bool:
     """It acquires the session, and writes down the state that it has read."""
     log = the_log()
     acquired = Entry.from_bytes(orchestrator.store.objects[key(len(log) + 1)])
-    return acquired.kind is Kind.ACQUIRE and add_up([acquired.to_bytes()]) == fold(add_up(log), acquired)
+    return acquired.kind is Kind.ACQUIRE and add_up([acquired.to_bytes()]) == apply_entry(add_up(log), acquired)
 
 
 def test_the_run_is_worth_reading() -> None:
@@ -107,11 +107,11 @@ def test_a_log_with_an_entry_that_cannot_follow_is_reported_and_left_alone(*, ga
 def an_owner(objects: dict[str, bytes]) -> tuple[SessionLog, Shelf, list[str]]:
     shelf = Shelf(new_effects(), objects)
     lost: list[str] = []
-    return SessionLog(effects=shelf.effects, id=ID, state=Fold(), superseded=lost.append), shelf, lost
+    return SessionLog(effects=shelf.effects, id=ID, state=SessionState(), superseded=lost.append), shelf, lost
 
 
 def foreign(index: int, kind: Kind = Kind.ACQUIRE, author: Author = OTHER) -> bytes:
-    body = {"folded": Fold().to_json()} if kind is Kind.ACQUIRE else {}
+    body = {"folded": SessionState().to_json()} if kind is Kind.ACQUIRE else {}
     return Entry(
         index=LogIndex(index), kind=kind, author=author, epoch=Epoch(1 if kind is not Kind.ACQUIRE else index),
         nonce=f"foreign {index}", body=body,
@@ -127,8 +127,8 @@ def test_entries_are_appended_one_at_a_time_in_their_order() -> None:
     assert sum(isinstance(effect, StoreCreate) for effect in shelf.effects.out) == 1
     shelf.settle()
     assert done == [1, 2, 3]
-    assert log.fold == replace(add_up(list(shelf.objects.values())), last=LogIndex(3))
-    assert log.fold.state == "running"
+    assert log.state == replace(add_up(list(shelf.objects.values())), last=LogIndex(3))
+    assert log.state.state == "running"
 
 
 def test_before_its_first_acquire_an_owner_reads_on_past_late_entries_of_its_earlier_start() -> None:
@@ -136,7 +136,7 @@ def test_before_its_first_acquire_an_owner_reads_on_past_late_entries_of_its_ear
     log, shelf, lost = an_owner(late)
     shelf.effects.flows.start(log.acquire())
     shelf.settle()
-    assert (log.fold.epoch, log.fold.owner, log.fold.state, lost) == (3, ME, "stopped", [])
+    assert (log.state.epoch, log.state.owner, log.state.state, lost) == (3, ME, "stopped", [])
 
 
 @pytest.mark.parametrize("kind", [Kind.ACQUIRE, Kind.STOP])
@@ -166,7 +166,7 @@ def test_after_it_a_foreign_entry_means_to_step_down(renews: bool) -> None:
     log, shelf, lost = an_owner({log_key(ID, 2): foreign(2)})
     shelf.effects.flows.start(log.acquire())
     shelf.settle()
-    assert log.fold.owner == ME
+    assert log.state.owner == ME
     done: list[int] = []
     if renews:
         shelf.effects.flows.start(log.acquire(), done.append)

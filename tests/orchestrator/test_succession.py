@@ -300,7 +300,7 @@ def test_an_orchestrator_knows_log_and_owner_of_sessions_of_others() -> None:
     stage = a_stage()
     owner, other = stage.orchestrators
     stage.run_until("orchestrator tells: step_done step=2")
-    committed = stage.checkers.fold.newest().step
+    committed = stage.checkers.state.newest().step
     found = info(stage, other)
     assert (found.owner, found.owner_addresses) == (owner.peer, (owner.address,))
     assert found.committed_step >= committed > 0
@@ -511,7 +511,7 @@ def test_a_session_that_is_stopped_while_it_is_taken_over_ends(action: str) -> N
     ended = {"stop": "Stop", "suspend": "Suspend"}[action]
     assert isinstance(reply, m.Controlled), reply
     assert kinds(stage)[-1] == ended
-    assert action == "stop" or stage.checkers.fold.newest().step > 3, "no step that was done is given up"
+    assert action == "stop" or stage.checkers.state.newest().step > 3, "no step that was done is given up"
     steps = told(stage, stage.orchestrators[1], "step_done")
     stage.run_for(5.0)
     assert told(stage, stage.orchestrators[1], "step_done") == steps

@@ -50,7 +50,7 @@ class Suspicious(Community):
         machine: Any = self.orchestrator.machine
         values = {
             "session": self.session,
-            "instance": self.checkers.fold.instance,
+            "instance": self.checkers.state.instance,
             "step": 3,
             "edge": EDGE,
             "direction": Direction.FORWARD,

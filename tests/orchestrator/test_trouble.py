@@ -305,7 +305,7 @@ def test_two_refusals_of_a_placement_say_how_much_memory_is_free() -> None:
         owner.placing.ticket_answer(
             process.peer,
             TicketAnswer(
-                session=owner.id, epoch=owner.epoch, instance=owner.fold.instance, accepted=False, missing_bytes=10
+                session=owner.id, epoch=owner.epoch, instance=owner.state.instance, accepted=False, missing_bytes=10
             ),
         )
         stage.run_till(lambda: owner.phase == "waiting", "the session waits")

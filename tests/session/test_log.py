@@ -11,7 +11,7 @@ from dcnr.errors import ProtocolError, Refused
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, Sha256, VNodeId
 from dcnr.session import tokens
 from dcnr.session.checkpoint import Manifest, StoredState
-from dcnr.session.log import CORRECTING, Author, Base, Entry, Extension, Fold, Kind, Spot, fold, placed
+from dcnr.session.log import CORRECTING, Author, Base, Entry, Extension, Kind, SessionState, Spot, apply_entry, placed
 
 ME = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="a"))
 OTHER = Author(peer=PeerId("other"), incarnation=Incarnation(boot=4, nonce="b"))
@@ -23,9 +23,9 @@ def entry(index: int, kind: Kind, body: dict[str, Any], author: Author = ME, epo
 
 
 def history() -> list[Entry]:
-    state = Fold()
+    state = SessionState()
     entries = [entry(1, Kind.ACQUIRE, {"folded": state.to_json()})]
-    state = fold(state, entries[-1])
+    state = apply_entry(state, entries[-1])
     place = placed(state, index=LogIndex(2), placement={VNodeId("v"): SPOT}, window=3, base=Base())
     entries.append(entry(2, Kind.PLACE, {"folded": place.to_json()}))
     entries.append(entry(3, Kind.COMMIT, {"step": 5, "manifest": "m5"}))
@@ -34,10 +34,10 @@ def history() -> list[Entry]:
     return entries
 
 
-def add_up(entries: list[Entry]) -> Fold:
-    state = Fold()
+def add_up(entries: list[Entry]) -> SessionState:
+    state = SessionState()
     for each in entries:
-        state = fold(state, Entry.from_bytes(each.to_bytes()))
+        state = apply_entry(state, Entry.from_bytes(each.to_bytes()))
     return state
 
 
@@ -60,8 +60,8 @@ def test_reading_may_start_at_an_entry_that_sums_up() -> None:
 
 def test_orchestrators_of_the_first_release_cannot_read_a_state_with_extensions() -> None:
     """They need its key ``state``."""
-    extended = Fold(state="running", extensions=(Extension(steps=5, learning_rate=0.1),))
-    assert Fold().to_json().keys() - extended.to_json().keys() == {"state"}
+    extended = SessionState(state="running", extensions=(Extension(steps=5, learning_rate=0.1),))
+    assert SessionState().to_json().keys() - extended.to_json().keys() == {"state"}
     assert add_up([entry(1, Kind.ACQUIRE, {"folded": extended.to_json()})]).extensions == extended.extensions
 
 
@@ -69,11 +69,11 @@ def test_after_wrong_results_nothing_counts_that_follows_from_them_until_the_nex
     ten = Base(step=10, manifest=Sha256("m10"))
     moved = replace(add_up(history()[:4]), base=ten)
     wrong = entry(5, Kind.INVALIDATE, {"step": 10, "after": 7, "reason": "a lie"})
-    corrected = fold(moved, wrong)
+    corrected = apply_entry(moved, wrong)
     five = Base(step=5, manifest=Sha256("m5"))
     assert (corrected.commits, corrected.base, corrected.since) == ((five,), five, CORRECTING)
-    assert fold(corrected, entry(6, Kind.DROP, {"step": 5})).since == CORRECTING
-    damaged = fold(moved, entry(5, Kind.INVALIDATE, {"step": 10, "reason": "a flipped bit"}))
+    assert apply_entry(corrected, entry(6, Kind.DROP, {"step": 5})).since == CORRECTING
+    damaged = apply_entry(moved, entry(5, Kind.INVALIDATE, {"step": 10, "reason": "a flipped bit"}))
     assert (damaged.commits, damaged.base, damaged.since) == ((five,), ten, "Invalidate")
 
 
@@ -93,10 +93,10 @@ def test_invalid_bytes_are_no_log_entry(data: bytes) -> None:
 
 @pytest.mark.parametrize("folded", [5, [], {}, {"placement": 5}, {"placement": []}, {"commits": [5]}])
 def test_a_folded_state_that_is_none_is_refused(folded: Any) -> None:
-    whole = Fold().to_json()
+    whole = SessionState().to_json()
     with pytest.raises(ProtocolError, match="malformed Acquire at log entry 1"):
-        fold(
-            Fold(),
+        apply_entry(
+            SessionState(),
             entry(1, Kind.ACQUIRE, {"folded": whole | folded if isinstance(folded, dict) and folded else folded}),
         )
 

@@ -61,7 +61,7 @@ PLANTED = (
     _bug(
         "an epoch without its proof",
         "dcnr.orchestrator.steps.hosting",
-        "authority=fold.authority,",
+        "authority=state.authority,",
         "",
         "CommandFence",
     ),
@@ -397,7 +397,7 @@ PLANTED = (
     _bug(
         "a last commit that is damaged when it is a base already is not computed again",
         OWNER,
-        "if self.running and self.fold.newest().step < self.fold.base.step == last and not self.checkpoints.busy:",
+        "if self.running and self.state.newest().step < self.state.base.step == last and not self.checkpoints.busy:",
         "if False:",
         "LiveAndCalm",
         occasion=o.last_commit_is_damaged,
@@ -582,7 +582,7 @@ PLANTED = (
         "an updater that was taken over is not withdrawn when the session moves",
         HOSTING,
         "        self._holding |= self._updaters()\n",
-        "        self._holding |= self._updaters() if self._log.fold.instance > self._log.fold.epoch else set()\n",
+        "        self._holding |= self._updaters() if self._log.state.instance > self._log.state.epoch else set()\n",
         "Leaver",
         occasion=o.updater_leaves_after_a_takeover,
     ),

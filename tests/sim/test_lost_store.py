@@ -13,9 +13,9 @@ SEEDS = range(40)
 PLANTED = {
     "an entry copied before its objects": (
         COPYING,
-        "        last = session.stored.fold.last\n",
-        "        last = session.stored.fold.last\n"
-        "        for n, data in enumerate(session.waiting, session.copied.fold.last + 1):\n"
+        "        last = session.stored.state.last\n",
+        "        last = session.stored.state.last\n"
+        "        for n, data in enumerate(session.waiting, session.copied.state.last + 1):\n"
         "            await objects.first(self._mirror, f'{log_prefix(id)}{n:020d}', data)\n",
         "MirrorOrder",
         8,

@@ -54,7 +54,7 @@ class Homes:
             elif owner is None or owner.phase is Phase.SUSPENDED:
                 dormant.append(session)
             elif owner.phase in ENDED:
-                ended.append(m.EndedSession(session=session, last=LogIndex(owner.fold.last)))
+                ended.append(m.EndedSession(session=session, last=LogIndex(owner.state.last)))
         if ended or dormant or objects:
             self._effects.send(peer, m.Unneeded(ended=tuple(ended), dormant=tuple(dormant), objects=objects))
 
@@ -79,12 +79,12 @@ class Homes:
             rest -= self._releases.weights()
         owners = self._sessions.oldest_first() if rest else []
         for owner in reversed(owners):
-            if rest and (manifest := owner.fold.newest().manifest) is not None:
+            if rest and (manifest := owner.state.newest().manifest) is not None:
                 rest -= await self._states(owner.id, manifest)
-            if rest and owner.fold.state not in ENDED - {Phase.SUSPENDED}:
+            if rest and owner.state.state not in ENDED - {Phase.SUSPENDED}:
                 rest -= await self._shards(owner.record.dataset)
         if owners:
-            named = {name for owner in owners for name in (owner.fold.newest().manifest, owner.record.dataset)}
+            named = {name for owner in owners for name in (owner.state.newest().manifest, owner.record.dataset)}
             self._objects = {name: found for name, found in self._objects.items() if name in named}
         return tuple(sorted(rest))
 

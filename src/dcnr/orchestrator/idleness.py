@@ -21,7 +21,7 @@ def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool =
         return "not used, because one of its computations hangs. It restarts itself if that does not end"
     reasons = []
     for owner in owners:
-        if owner.fold.state not in ENDED and (
+        if owner.state.state not in ENDED and (
             reason := _of_group(owner, peer, node) if group else _of(owner, peer, node)
         ):
             name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name
@@ -34,24 +34,24 @@ def _of(owner: Owner, peer: PeerId, node: Node) -> str:
         return missing
     if owner.phase is Phase.WAITING:
         return f"the session waits, because {owner.reason}"
-    if not owner.fold.placement or peer in owner.everybody():
+    if not owner.state.placement or peer in owner.everybody():
         return ""
-    if owner.fold.contributed:
+    if owner.state.contributed:
         return owner.contributors.obstacle(peer, node)
     if peer in owner.audits.wrong:
         return "its results for this session were wrong, or it has held up steps"
-    classes = {spot.numeric_class for spot in owner.fold.placement.values()}
+    classes = {spot.numeric_class for spot in owner.state.placement.values()}
     if node.capabilities.numeric_class not in classes:
         return "its bits would differ, because it has another numeric class than the session"
     return "the session is a pipeline that has enough machines, or needs one with more memory"
 
 
 def _of_group(owner: Owner, peer: PeerId, node: Node) -> str:
-    if owner.fold.contributed and owner.phase is not Phase.WAITING:
+    if owner.state.contributed and owner.phase is not Phase.WAITING:
         return _of(owner, peer, node)
     if not owner.recipe.gradient_bits:
         return "the session is a pipeline (it has no --gradient-bits), and pipelines use only the leader"
-    if not owner.fold.placement and owner.phase is not Phase.WAITING:
+    if not owner.state.placement and owner.phase is not Phase.WAITING:
         return ""
     if not trusts(owner.effects, node):
         return (

@@ -335,7 +335,7 @@ class OrchestratorMachine:
                 owner.withdrawn(peer, message)
                 self._sessions.place_if_waiting()
             case m.TaskAnswer():
-                if message.instance == owner.fold.instance:
+                if message.instance == owner.state.instance:
                     owner.opens.answered(peer, message)
             case m.SnapshotAnswer():
                 if not owner.marks.answered(peer, message):
@@ -346,7 +346,7 @@ class OrchestratorMachine:
             case m.SnapshotFailed():
                 if not owner.marks.failed(peer, message):
                     owner.checkpoints.failed(peer, message)
-            case m.Receipt() if message.instance != owner.fold.instance:
+            case m.Receipt() if message.instance != owner.state.instance:
                 owner.audits.late_receipt(peer, message)
             case m.Receipt():
                 if peer in owner.everybody() and (account := owner.audits.receipt(peer, message)) is not None:
@@ -360,7 +360,7 @@ class OrchestratorMachine:
                 if owner.takeover is not None:
                     owner.takeover.answered(peer, message)
             case m.ReportBatch():
-                if message.instance == owner.fold.instance and peer in owner.everybody():
+                if message.instance == owner.state.instance and peer in owner.everybody():
                     for report in message.reports():
                         owner.reports.handle(peer, report)
             case m.Contribution():
@@ -368,13 +368,13 @@ class OrchestratorMachine:
             case m.Exchanged():
                 owner.contributors.exchanged(peer, message)
             case m.Published():
-                if message.instance == owner.fold.instance and peer in owner.everybody():
+                if message.instance == owner.state.instance and peer in owner.everybody():
                     if owner.takeover is None:
                         owner.contributors.published(peer, message)
                     else:
                         owner.takeover.report(peer, message)
             case m.TaskFailed() | m.Done() | m.Loss() | m.StepSummaries() | m.Updated() | m.Loaded():
-                if message.instance == owner.fold.instance and peer in owner.everybody():
+                if message.instance == owner.state.instance and peer in owner.everybody():
                     owner.reports.handle(peer, message)
             case _:
                 self._effects.emit("unexpected_message", None, {"peer": peer, "message": type(message).__name__})

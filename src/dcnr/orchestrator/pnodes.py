@@ -395,10 +395,10 @@ class PNodes:
             f"{owner.id}/{v}"
             for owner in self._sessions.owners.values()
             if (owner.active and owner.phase is not Phase.WAITING) or owner.phase is Phase.FOLLOWED
-            for v, host in owner.fold.placement.items()
+            for v, host in owner.state.placement.items()
             if any(
                 s.peer == peer and s.incarnation == node.descriptor.incarnation
-                for s in (host, owner.fold.twins.get(host.peer, host))
+                for s in (host, owner.state.twins.get(host.peer, host))
             )
         ]
         colour = Colour.GONE if node.gone else node.pulse.colour(self._effects.now, self._effects.limits)

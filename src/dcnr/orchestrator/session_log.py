@@ -16,7 +16,7 @@ from dcnr.flow import Asked, NoAnswer
 from dcnr.ids import Epoch, LogIndex, SessionId
 from dcnr.machine import StoreHint
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.log import FOLDED, Entry, Fold, Kind, fold, head_key, log_key
+from dcnr.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, head_key, log_key
 
 Body = Callable[[LogIndex], Mapping[str, Any]]
 """Makes an entry's body when its turn comes, because only then its index and the state before it are known."""
@@ -34,15 +34,15 @@ async def read_entries(effects: Effects, id: SessionId, first: int) -> list[byte
     return found
 
 
-def add_up(entries: list[bytes]) -> Fold:
+def add_up(entries: list[bytes]) -> SessionState:
     """Raises :class:`ProtocolError` if an entry is invalid or does not fit the entries before it."""
-    state = Fold()
+    state = SessionState()
     for entry in entries:
-        state = fold(state, Entry.from_bytes(entry))
+        state = apply_entry(state, Entry.from_bytes(entry))
     return state
 
 
-async def read_state(effects: Effects, id: SessionId) -> Fold:
+async def read_state(effects: Effects, id: SessionId) -> SessionState:
     """Read the state of a log: from the hint ``log/HEAD`` back to an entry with the complete state, then forward. A missing,
     old or wrong hint only costs time: then all entries are read from the first one. Raises :class:`ProtocolError`."""
     hint = await effects.read(head_key(id))
@@ -70,8 +70,10 @@ class Append:
 class SessionLog:
     """The log of one session, as its owner writes it. ``superseded`` is called with the reason when another one owns it."""
 
-    def __init__(self, *, effects: Effects, id: SessionId, state: Fold, superseded: Callable[[str], None]) -> None:
-        self.fold = state
+    def __init__(
+        self, *, effects: Effects, id: SessionId, state: SessionState, superseded: Callable[[str], None]
+    ) -> None:
+        self.state = state
         """The state after all entries so far."""
         self.acquired = b""
         """The newest ``Acquire`` of this owner, as stored: it proves a new epoch to the hosts."""
@@ -121,7 +123,7 @@ class SessionLog:
 
     def _folded(self, index: LogIndex) -> Mapping[str, Any]:
         """The body of an ``Acquire``."""
-        return {"folded": self.fold.to_json()}
+        return {"folded": self.state.to_json()}
 
     def _next(self) -> None:
         if self._queue and not self._appending:
@@ -130,16 +132,16 @@ class SessionLog:
 
     async def _write(self) -> None:
         """Write the oldest entry of the queue."""
-        if self._queue[0].kind is not Kind.ACQUIRE and self.fold.owner not in (None, self._effects.author):
+        if self._queue[0].kind is not Kind.ACQUIRE and self.state.owner not in (None, self._effects.author):
             self._queue.appendleft(Append(kind=Kind.ACQUIRE, body=self._folded, then=lambda index: None))
         append = self._queue[0]
-        index = LogIndex(self.fold.last + 1)
+        index = LogIndex(self.state.last + 1)
         entry = self._effects.signed(
             Entry(
                 index=index,
                 kind=append.kind,
                 author=self._effects.author,
-                epoch=Epoch(index) if append.kind is Kind.ACQUIRE else self.fold.epoch,
+                epoch=Epoch(index) if append.kind is Kind.ACQUIRE else self.state.epoch,
                 nonce=self._effects.nonce(),
                 body=append.body(index),
                 session=self._id,
@@ -149,7 +151,7 @@ class SessionLog:
         self._appending = False
         if found is None or _is(found, entry):
             self._queue.popleft()
-            self.fold = fold(self.fold, entry)
+            self.state = apply_entry(self.state, entry)
             if entry.kind is Kind.ACQUIRE:
                 self.acquired = entry.to_bytes()
             self._effects.out.append(StoreHint(key=head_key(self._id), data=str(index).encode()))
@@ -164,12 +166,12 @@ class SessionLog:
     def _foreign(self, found: bytes, append: Append) -> None:
         """Another process has written this entry. Before our first ``Acquire`` it may be a late entry of our own previous
         process: continue reading. Otherwise the owner is alive, or there is a newer one: step down."""
-        ours = self.fold.owner == self._effects.author
+        ours = self.state.owner == self._effects.author
         try:
             entry = Entry.from_bytes(found)
-            self.fold = fold(self.fold, entry)
+            self.state = apply_entry(self.state, entry)
         except ProtocolError as error:
-            self._step_down(f"log entry {self.fold.last + 1} cannot be read: {error}")
+            self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
             return
         if append.kind is Kind.ACQUIRE and not ours and entry.author.peer == self._effects.author.peer:
             self._next()
@@ -180,15 +182,15 @@ class SessionLog:
         """There may be a newer owner: read the next entry, and step down if it is there."""
         if self._appending or self._closed:
             return  # The current append will find it.
-        found = await self._effects.read(log_key(self._id, self.fold.last + 1))
+        found = await self._effects.read(log_key(self._id, self.state.last + 1))
         if found is None or self._appending or self._closed:
             return
         try:
             entry = Entry.from_bytes(found)
         except ProtocolError as error:
-            self._step_down(f"log entry {self.fold.last + 1} cannot be read: {error}")
+            self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
             return
-        if entry.index == self.fold.last + 1 and entry.author != self._effects.author:
+        if entry.index == self.state.last + 1 and entry.author != self._effects.author:
             self._step_down(f"orchestrator {entry.author.peer} has written log entry {entry.index}")
 
     def retire(self) -> None:

@@ -124,7 +124,7 @@ class BackwardDone:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summarize:
-    """Fold the uses of each state (order of ``nodes``) and sum the squares in float64. Result: :class:`Summarized`."""
+    """SessionState the uses of each state (order of ``nodes``) and sum the squares in float64. Result: :class:`Summarized`."""
 
     network: Network
     states: States

@@ -231,8 +231,8 @@ def trained(recipe: Recipe, entries: Iterable[Entry]) -> Recipe:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fold:
-    """The state after the entries up to ``last``, computed by :func:`fold` from one entry after another."""
+class SessionState:
+    """The state after the entries up to ``last``, computed by :func:`apply_entry` from one entry after another."""
 
     last: LogIndex = LogIndex(0)
     epoch: Epoch = Epoch(0)
@@ -310,7 +310,7 @@ class Fold:
         return {**found, "extended": extended}
 
 
-def _from_json(value: Mapping[str, Any], before: Fold) -> Fold:
+def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
     value = {**value, **value.get("extended", {})}
     return replace(
         before,
@@ -347,12 +347,12 @@ RESUMING = frozenset({Kind.RESUME, Kind.EXTEND})
 PLACING = frozenset({Kind.PLACE, Kind.ROLLBACK, Kind.MOVE})
 """Kinds of entries with a place for every VNode."""
 CORRECTING = "Correcting"
-"""Value of :attr:`Fold.since`: the hosts have wrong results, so nobody may take them over."""
+"""Value of :attr:`SessionState.since`: the hosts have wrong results, so nobody may take them over."""
 FOLDED = frozenset({Kind.ACQUIRE, *PLACING})
 """Kinds of entries with the complete state: a reader may start at the newest of these."""
 
 
-def fold(state: Fold, entry: Entry) -> Fold:
+def apply_entry(state: SessionState, entry: Entry) -> SessionState:
     """The state after ``entry``. Raises :class:`ProtocolError` if the entry cannot follow ``state`` (LogLinear)."""
     if entry.index != state.last + 1 and not (entry.kind in FOLDED and state.last == 0):
         raise ProtocolError(f"log entry {entry.index} cannot follow entry {state.last}")
@@ -406,13 +406,13 @@ def fold(state: Fold, entry: Entry) -> Fold:
         raise ProtocolError(f"malformed {entry.kind.value} at log entry {entry.index}: {error}") from error
 
 
-def _corrected(state: Fold, after: int) -> Fold:
+def _corrected(state: SessionState, after: int) -> SessionState:
     """Everything that was computed after a step may be wrong."""
     state = replace(state, commits=tuple(c for c in state.commits if c.step <= after), since=CORRECTING)
     return state if state.base.step <= after else replace(state, base=state.newest(), keepers={})
 
 
-def _replaced(state: Fold, lost: PeerId) -> Fold:
+def _replaced(state: SessionState, lost: PeerId) -> SessionState:
     """The twin of a lost host takes its place. If a twin is lost, its host continues alone."""
     by = state.twins.get(lost)
     return replace(
@@ -422,7 +422,9 @@ def _replaced(state: Fold, lost: PeerId) -> Fold:
     )
 
 
-def placed(state: Fold, *, index: LogIndex, placement: Mapping[VNodeId, Spot], window: int, base: Base) -> Fold:
+def placed(
+    state: SessionState, *, index: LogIndex, placement: Mapping[VNodeId, Spot], window: int, base: Base
+) -> SessionState:
     """The complete state for a ``Place``, ``Rollback`` or ``Move`` at ``index``; a commit needs no keepers."""
     return replace(
         state,

@@ -11,7 +11,17 @@ from dcnr.model.graph import json_bytes
 from dcnr.runtime.ports import Store
 from dcnr.session import dataset, release
 from dcnr.session.checkpoint import Manifest, StoredState
-from dcnr.session.log import Author, Entry, Fold, Kind, fold, log_key, manifest_key, object_key, record_key
+from dcnr.session.log import (
+    Author,
+    Entry,
+    Kind,
+    SessionState,
+    apply_entry,
+    log_key,
+    manifest_key,
+    object_key,
+    record_key,
+)
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
@@ -76,19 +86,19 @@ class Session:
             valid_targets_per_row=0, recipe=Recipe(steps=10), groups=(), catalogue="", created_unix_s=0.0, nonce=name, name=name,
         )  # fmt: skip
         self.id = self.record.id
-        self.fold = Fold()
+        self.session_state = SessionState()
 
     async def begin(self) -> Session:
         await self._store.put_hint(f"networks/{self.record.network}/definition.json", b"{}")
         await self._store.create(record_key(self.id), self.record.to_bytes())
-        await self.append(Kind.ACQUIRE, folded=Fold(state="running").to_json())
+        await self.append(Kind.ACQUIRE, folded=SessionState(state="running").to_json())
         return self
 
     async def append(self, kind: Kind, **body: object) -> None:
-        entry = Entry(index=self.fold.last + 1, kind=kind, author=AUTHOR, epoch=1, nonce="e", body=body)
+        entry = Entry(index=self.session_state.last + 1, kind=kind, author=AUTHOR, epoch=1, nonce="e", body=body)
         await self._store.create(log_key(self.id, entry.index), entry.to_bytes())
         await self._store.put_hint(f"sessions/{self.id}/log/HEAD", str(entry.index).encode())
-        self.fold = fold(self.fold, entry)
+        self.session_state = apply_entry(self.session_state, entry)
 
     def state(self, step: int) -> str:
         return object_key(self.id, sha256(f"state {step}".encode()))
@@ -98,11 +108,13 @@ class Session:
         for step in steps:
             data = f"state {step}".encode()
             states = {"v": StoredState(sha256=sha256(data), size_bytes=len(data), version=step, instance=1)}
-            manifest = Manifest(step=step, states=states, losses=((step, 1.0),), previous=self.fold.newest().manifest)
+            manifest = Manifest(
+                step=step, states=states, losses=((step, 1.0),), previous=self.session_state.newest().manifest
+            )
             await self._store.create(self.state(step), data)
             await self._store.create(manifest_key(self.id, manifest.sha256), manifest.to_bytes())
             await self.append(Kind.COMMIT, step=step, manifest=manifest.sha256)
-            for old in self.fold.commits[:-2]:
+            for old in self.session_state.commits[:-2]:
                 await self.append(Kind.DROP, step=old.step)
                 await self._store.delete(self.state(old.step))
 

@@ -36,7 +36,7 @@ def check(url: str, *options: str) -> tuple[int, dict[str, tuple[str, bool]]]:
 def test_every_kind_of_object_is_found_and_repaired_from_the_mirror(tmp_path: Path) -> None:
     store, _, session = asyncio.run(filled(tmp_path))
     assert check(store.url) == (0, {})
-    missing = [MEMBER, record_key(session.id), log_key(session.id, session.fold.last), session.state(2)]
+    missing = [MEMBER, record_key(session.id), log_key(session.id, session.session_state.last), session.state(2)]
     damaged = [CHARTER, log_key(session.id, 2), session.state(3), dataset.shard_key(sha256(b"rows"))]
     before = {key: path(store, key).read_bytes() for key in (*missing, *damaged)}
     for key in missing:

@@ -69,7 +69,7 @@ async def test_two_orchestrators_continue_at_once_and_a_second_loss_is_survived_
     assert lineage.former_ids(last) == [second.id, session.id]
     log = Log(last.id)
     await log.read(third)
-    assert ([commit.step for commit in log.fold.commits], log.fold.state) == ([2, 3], "running")
+    assert ([commit.step for commit in log.state.commits], log.state.state) == ([2, 3], "running")
     assert await check(third, None) == []
 
 

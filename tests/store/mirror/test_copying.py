@@ -51,7 +51,9 @@ async def test_a_checkpoint_stays_until_two_newer_ones_are_complete(tmp_path: Pa
     path(store, session.state(4)).write_bytes(b"rotten")
     assert await copied(store, mirror) == [f"session {session.id[:12]}: {session.state(4)} is damaged in the store"]
     assert await session.steps_in(mirror) == [2, 3]
-    assert not path(mirror, log_key(session.id, session.fold.last - 1)).exists(), "the commit waits for its objects"
+    assert not path(mirror, log_key(session.id, session.session_state.last - 1)).exists(), (
+        "the commit waits for its objects"
+    )
     await session.append(Kind.INVALIDATE, step=4)
     await session.commit(5)
     assert await copied(store, mirror) == []
@@ -88,11 +90,11 @@ async def test_what_the_store_loses_stays_in_the_mirror(tmp_path: Path) -> None:
 async def test_a_log_that_went_on_after_it_lost_entries_is_not_mixed_with_its_copy(tmp_path: Path) -> None:
     store, mirror = await pair(tmp_path)
     session = await Session(store).begin()
-    before = session.fold
+    before = session.session_state
     await session.commit(1)
     await copied(store, mirror)
     await store.delete(key := log_key(session.id, 2))
-    session.fold = before
+    session.session_state = before
     await session.commit(2, 3)
     assert await copied(store, mirror) == [f"session {session.id[:12]}: {key} is different from its copy"]
     assert (await mirror.list(f"sessions/{session.id}/log/"))[-1] == key

@@ -31,7 +31,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
 from dcnr.session.checkpoint import Manifest
 from dcnr.session.events import KINDS
-from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, manifest_key, object_key
+from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
 from dcnr.session.notices import NOTICES
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
@@ -310,12 +310,12 @@ class Watch:
         """Called after the end of all sessions, when nothing happens any more."""
         wrong = self.wrong
         for checkers in self.sessions:
-            for base in checkers.fold.commits[-1:]:
+            for base in checkers.state.commits[-1:]:
                 checkers.restorable(base)
                 self.wrong_at_end = self.wrong - wrong
             kept = [p.name for p in self._world.live_processes() if any(s == checkers.session for s, _ in p.guarded)]
             told = (
-                checkers.fold.state == "finished"
+                checkers.state.state == "finished"
                 and checkers.acquires == 1
                 and all(p.boot == 1 for p in self._world.processes)
             )
@@ -352,7 +352,7 @@ class Checkers:
         self._watch = watch
         self.oracle = self._oracle = oracle
         self.log: list[Entry] = []
-        self.fold = Fold()
+        self.state = SessionState()
         self.session: SessionId | None = None
         """Since it has a log."""
         self.manifests: dict[Sha256, Manifest] = {}
@@ -369,7 +369,7 @@ class Checkers:
         self.refused_us = -math.inf
         """When a PNode last refused the session. It is not asked again for some time."""
         self._acquires: dict[int, Entry] = {}
-        self._placements: dict[int, Fold] = {}
+        self._placements: dict[int, SessionState] = {}
         self._accepted_epoch: dict[str, int] = {}
         self.ticket: dict[tuple[str, int], int] = {}
         """(process, life) to the instance of the newest ticket it acknowledged."""
@@ -386,12 +386,12 @@ class Checkers:
 
     def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
         """Whether the loss of a PNode may cost a rollback, while these are affected by faults."""
-        fold = self.fold
-        if not fold.contributed:
+        state = self.state
+        if not state.contributed:
             return True
-        updaters = {spot.peer for spot in (*fold.placement.values(), *fold.twins.values())}
-        if self._working != fold.instance:
-            return peer in updaters or any(peer == keeper.peer for each in fold.keepers.values() for keeper in each)
+        updaters = {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
+        if self._working != state.instance:
+            return peer in updaters or any(peer == keeper.peer for each in state.keepers.values() for keeper in each)
         return peer in updaters and updaters.issubset(affected)
 
     # --- the log and the store -----------------------------------------------------------------------------
@@ -405,7 +405,7 @@ class Checkers:
             entry = Entry.from_bytes(data)
             if entry.index != number:
                 raise ProtocolError(f"entry {number} says it is {entry.index}")
-            after = fold(self.fold, entry)
+            after = apply_entry(self.state, entry)
         except ProtocolError as error:
             raise Violation("LogLinear", str(error)) from error
         if entry.kind is not Kind.ACQUIRE:
@@ -413,7 +413,7 @@ class Checkers:
             if newest is None or newest.author != entry.author or int(entry.epoch) != int(newest.index):
                 raise Violation("LogLinear", f"entry {number} ({entry.kind}) is not by the owner of the newest Acquire")
         self.log.append(entry)
-        before, self.fold = self.fold, after
+        before, self.state = self.state, after
         match entry.kind:
             case Kind.ACQUIRE:
                 self._acquires[entry.index] = entry
@@ -434,27 +434,27 @@ class Checkers:
         if entry.kind is Kind.MOVE:
             self.moves += 1
             # After a wrong result, steps that were told are computed again.
-            if self.fold.base.step < self._told and not self._world.has_liars:
-                raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.fold.base.step}")
-        missing = [v for v in self._oracle.network.order if v not in self.fold.placement]
+            if self.state.base.step < self._told and not self._world.has_liars:
+                raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
+        missing = [v for v in self._oracle.network.order if v not in self.state.placement]
         if missing:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
-        if self.fold.base.manifest is not None and self.fold.base.manifest not in self.manifests:
-            self._marked(self.fold.base)
-        self._placements[entry.index], self._begun = self.fold, self.fold.base.step
+        if self.state.base.manifest is not None and self.state.base.manifest not in self.manifests:
+            self._marked(self.state.base)
+        self._placements[entry.index], self._begun = self.state, self.state.base.step
 
     def _marked(self, base: Base) -> None:
         """Check that an uncommitted base is newer than every commit, and that PNodes have its states, equal to the oracle's."""
         assert self.session is not None
         assert base.manifest is not None
         data = self._store.objects.get(manifest_key(self.session, base.manifest))
-        if data is None or base.step <= self.fold.newest().step:
+        if data is None or base.step <= self.state.newest().step:
             raise Violation("CheckpointAtomic", f"base {base} is no commit and no newer manifest")
         try:
             manifest = Manifest.from_bytes(data, base.manifest)
         except ProtocolError as error:
             raise Violation("CheckpointAtomic", str(error)) from error
-        newest = self.fold.newest()
+        newest = self.state.newest()
         for vnode in self._oracle.kernels.stateful:
             version = self._oracle.version(vnode, base.step)
             right = self._oracle.stored(vnode, base.step).to_bytes()
@@ -474,7 +474,7 @@ class Checkers:
             having = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
             if vnode in self._oracle.kernels.updated and not having:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
-            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.fold.keepers.get(vnode, ())}
+            keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}
             for process in self._world.live_processes():
                 if (process.peer, process.incarnation) in keepers and process not in having:
                     raise Violation(
@@ -489,10 +489,10 @@ class Checkers:
         """Number of owners of the session so far."""
         return len(self._acquires)
 
-    def _committed(self, before: Fold, entry: Entry) -> None:
+    def _committed(self, before: SessionState, entry: Entry) -> None:
         """Check that all objects of a commit exist, are undamaged, and equal the oracle's."""
         assert self.session is not None
-        base = self.fold.commits[-1]
+        base = self.state.commits[-1]
         assert base.manifest is not None
         objects = self._store.objects
         data = objects.get(manifest_key(self.session, base.manifest))
@@ -543,9 +543,9 @@ class Checkers:
     def deleted(self, key: str) -> None:
         """Check that no object of a valid commit or of the base is deleted, unless the session is."""
         assert self.session is not None
-        if self.fold.state == "deleted":
+        if self.state.state == "deleted":
             return
-        for base in (*self.fold.commits, self.fold.base):
+        for base in (*self.state.commits, self.state.base):
             if base.manifest is None or base.manifest not in self.manifests:
                 continue
             names = {object_key(self.session, s.sha256) for s in self.manifests[base.manifest].states.values()}
@@ -620,11 +620,11 @@ class Checkers:
                 self._no_room += no_room and len(self._watch.sessions) > 1
             case m.OpenMicrobatch():
                 self._opened(message)
-            case m.Work(epoch=epoch) if epoch == self.fold.epoch and self._gathered == self.fold.instance:
-                self._working = self.fold.instance
+            case m.Work(epoch=epoch) if epoch == self.state.epoch and self._gathered == self.state.instance:
+                self._working = self.state.instance
             case m.Gather(instance=instance):
                 self._gathered = instance
-            case m.SnapshotAt(guard=guard) if guard and self.fold.two_updaters and message.epoch == self.fold.epoch:
+            case m.SnapshotAt(guard=guard) if guard and self.state.two_updaters and message.epoch == self.state.epoch:
                 raise Violation("LiveAndCalm", f"a mark of step {message.step} is taken while there are two updaters")
 
     def _accepted(self, process: Process, answer: m.TicketAnswer) -> None:

@@ -191,8 +191,8 @@ class Faults:
 
     def _updater(self, fault: Fault) -> Process | None:
         """A host of the session, or its twin."""
-        fold = self._checkers(fault).fold
-        peers = {spot.peer for spot in (*fold.placement.values(), *fold.twins.values())}
+        state = self._checkers(fault).state
+        peers = {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
         found = [pnode for pnode in self._pnodes if pnode.peer in peers]
         return found[fault.second % len(found)] if found else None
 
@@ -201,7 +201,7 @@ class Faults:
 
     def _commanding(self, fault: Fault) -> Process:
         """An orchestrator, usually the owner."""
-        owner = self._checkers(fault).fold.owner
+        owner = self._checkers(fault).state.owner
         owning = [p for p in self._orchestrators if owner is not None and p.peer == owner.peer]
         return owning[0] if owning and fault.second % 4 else self._orchestrators[fault.first % len(self._orchestrators)]
 
@@ -319,7 +319,7 @@ class Faults:
     def _damage(self, fault: Fault) -> int:
         """Delete or change an object of the newest commit."""
         checkers = self._checkers(fault)
-        commits = checkers.fold.commits
+        commits = checkers.state.commits
         if not commits or checkers.session is None or commits[-1].manifest is None:
             return 0
         states = checkers.manifests[commits[-1].manifest].states

@@ -16,7 +16,7 @@ from dcnr.ids import SessionId
 from dcnr.machine import Effect, Event, StoreCreate
 from dcnr.session.checkpoint import Manifest
 from dcnr.session.lineage import SUPERSEDED
-from dcnr.session.log import Base, Entry, Fold, Kind, fold, log_key, manifest_key, object_key, record_key
+from dcnr.session.log import Base, Entry, Kind, SessionState, apply_entry, log_key, manifest_key, object_key, record_key
 from dcnr.session.release import shared_key
 from dcnr.store.mirror.markers import BEGUN
 
@@ -28,10 +28,10 @@ def _entries(objects: Mapping[str, bytes], session: SessionId) -> list[Entry]:
     return found
 
 
-def _folded(entries: list[Entry]) -> Fold:
-    state = Fold()
+def _folded(entries: list[Entry]) -> SessionState:
+    state = SessionState()
     for entry in entries:
-        state = fold(state, entry)
+        state = apply_entry(state, entry)
     return state
 
 
@@ -101,7 +101,7 @@ class Histories(Watch):
             if entry.nonce == "continued":
                 if session in self._lost_ids:
                     raise Violation("NewIds", f"{key} continues a log of the lost store")
-                self.began_at = fold(Fold(), entry).newest().step
+                self.began_at = apply_entry(SessionState(), entry).newest().step
                 if self.began_at < self.floor:
                     raise Violation("MirrorOrder", f"it continues from step {self.began_at}, not {self.floor}")
             return

@@ -16,7 +16,7 @@ from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import Marks
 from dcnr.orchestrator.steps.step import StepMachine
-from dcnr.session.log import Fold
+from dcnr.session.log import SessionState
 from dcnr.session.record import Record
 
 
@@ -79,8 +79,8 @@ class Context:
     @property
     def wanted(self) -> bool:
         """Whether hosts are to give receipts."""
-        return self.effects.community is not None and not self.log.fold.contributed
+        return self.effects.community is not None and not self.log.state.contributed
 
-    def segments(self, fold: Fold) -> tuple[Segment, ...]:
+    def segments(self, state: SessionState) -> tuple[Segment, ...]:
         """Those into which a placement divides the network."""
-        return self.network.segments({v: str(peer) for v, peer in fold.spots().items()})
+        return self.network.segments({v: str(peer) for v, peer in state.spots().items()})

@@ -113,13 +113,13 @@ class Corrections:
     def _counts(self, found: Wrong) -> bool:
         """Whether no loss has withdrawn the step already."""
         owner = self._owner
-        later = found.instance != owner.fold.instance
-        return owner.phase in ONGOING and not (later and owner.fold.base.step < (found.counted or found.step))
+        later = found.instance != owner.state.instance
+        return owner.phase in ONGOING and not (later and owner.state.base.step < (found.counted or found.step))
 
     def kept(self, step: int) -> list[int]:
         """Steps of the states to which the session can return. The initial state is one of them as long as the oldest commit is not
         much newer. Otherwise a PNode that is found late could undo all training."""
-        commits = [commit.step for commit in self._owner.fold.commits]
+        commits = [commit.step for commit in self._owner.state.commits]
         oldest = commits[0] if commits else step
         return [0, *commits] if oldest <= self._owner.recipe.checkpoint_every else commits
 

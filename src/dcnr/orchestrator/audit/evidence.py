@@ -26,7 +26,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import remove
 from dcnr.orchestrator.series import Series
 from dcnr.protocol.registration import Signed
-from dcnr.session.log import Fold, object_key
+from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
 from dcnr.trust.draws import Draw
 from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
@@ -41,7 +41,7 @@ class Accusation:
     """A wrong result. ``receipts``: of the accused PNode for the wrong step and, if it is known, for the one before. ``others``: of
     those who have computed the step with another result."""
 
-    fold: Fold
+    state: SessionState
     """With the placement, in which the accused PNode has the part of ``host``."""
     host: PeerId
     definition: Definition
@@ -72,11 +72,11 @@ class Archive:
     def keep(self, accusation: Accusation, outcomes: Sequence[Outcome]) -> Sha256:
         """Store the evidence of a wrong result, and return its id; '' = what the PNode has signed proves nothing. ``outcomes``: one of
         the auditors may have stored the objects."""
-        effects, fold = self._effects, accusation.fold
+        effects, state = self._effects, accusation.state
         assert effects.signer is not None
         account = Account.from_bytes(accusation.receipts[-1].body)
         session = account.session
-        spots = {v: account.peer if peer == accusation.host else peer for v, peer in fold.spots().items()}
+        spots = {v: account.peer if peer == accusation.host else peer for v, peer in state.spots().items()}
         threads, portable = self._settings(account.numeric_class)
         evidence = Evidence(
             receipt=accusation.receipts[-1],
@@ -84,7 +84,7 @@ class Archive:
             later=self._needed(accusation),
             auditors=tuple(accusation.others),
             record=accusation.record.to_bytes(),
-            extensions=fold.extensions,
+            extensions=state.extensions,
             definition=canonical_json(accusation.definition),
             placement=spots,
             threads=threads,

@@ -12,7 +12,7 @@ from dcnr.orchestrator.audit.evidence import Accusation
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.log import Fold
+from dcnr.session.log import SessionState
 from dcnr.trust.ledger import Work
 from dcnr.trust.receipts import Account
 from dcnr.trust.verdict import GONE, OBSTACLES, Outcome, contradicts
@@ -53,7 +53,7 @@ class Findings:
         known = [interval.before[peer]] if peer in interval.before else []
         claimed = Account.from_bytes(receipts[number].body).result
         accusation = Accusation(
-            fold=interval.fold,
+            state=interval.state,
             host=audit.host.peer,
             definition=self._context.written.definition,
             receipts=[*known, *receipts[: number + 1]][-2:],
@@ -71,7 +71,7 @@ class Findings:
     ) -> None:
         """Store the evidence that a host has stored another state than the one in its receipt."""
         accusation = Accusation(
-            fold=interval.fold,
+            state=interval.state,
             host=peer,
             definition=self._context.written.definition,
             record=self._context.session.record,
@@ -105,7 +105,7 @@ class Findings:
     ) -> Work:
         """``peer`` has computed the part of ``host``. What it cannot show, or not in time, earns nothing."""
         shown = peer not in interval.not_shown and not self._auditors.hands_over_slowly(peer)
-        vnodes = [v for v, spot in interval.fold.placement.items() if spot.peer == host and shown]
+        vnodes = [v for v, spot in interval.state.placement.items() if spot.peer == host and shown]
         rows = self._context.record().recipe.batch_size * len(interval.steps)
         return Work(
             peer=peer,
@@ -182,12 +182,12 @@ class Findings:
             reasons.append(
                 f"PNodes {sender[:12]} and {receiver[:12]} contradict each other about what one has sent to the other"
             )
-            self.blame(interval.fold, sender, receiver)
+            self.blame(interval.state, sender, receiver)
         return Wrong(instance=interval.instance, step=step, base=interval.base, reason=reasons[0])
 
-    def blame(self, fold: Fold, sender: PeerId, receiver: PeerId) -> None:
+    def blame(self, state: SessionState, sender: PeerId, receiver: PeerId) -> None:
         """One of the two lies, unless the sender has taken the place of a lost PNode, which may have sent something else."""
-        if self._context.record().recipe.redundancy == 1 or sender in fold.twins:
+        if self._context.record().recipe.redundancy == 1 or sender in state.twins:
             self.part(sender, receiver)
         else:
             self._auditors.suspect(sender, receiver)

@@ -52,7 +52,7 @@ class Contributors:
         self._exchange.send()
         for one in self._peers.values():
             one.ready, one.brings = False, ()
-        if not self._owner.fold.contributed:
+        if not self._owner.state.contributed:
             self.end()
 
     def end(self) -> None:
@@ -62,11 +62,11 @@ class Contributors:
         self.leave()
 
     def _withdraw(self, peer: PeerId) -> None:
-        owner, fold = self._owner, self._owner.fold
+        owner, state = self._owner, self._owner.state
         if owner.effects.nodes.usable(peer) is not None:
-            before = Instance(fold.last + 1)
+            before = Instance(state.last + 1)
             owner.effects.send(
-                peer, m.Withdraw(session=owner.id, epoch=fold.epoch, before=before, authority=fold.authority)
+                peer, m.Withdraw(session=owner.id, epoch=state.epoch, before=before, authority=state.authority)
             )
 
     def leave(self) -> None:
@@ -93,22 +93,22 @@ class Contributors:
     def invite(self, peer: PeerId) -> None:
         """Ask a PNode to contribute, if it can. It answers with what it has."""
         owner, effects = self._owner, self._owner.effects
-        node, fold = effects.nodes.usable(peer), owner.fold
-        if node is None or not owner.running or not fold.contributed or obstacle(owner, peer, node):
+        node, state = effects.nodes.usable(peer), owner.state
+        if node is None or not owner.running or not state.contributed or obstacle(owner, peer, node):
             return
         self._peers.setdefault(peer, Contributor())
         effects.send(
             peer,
             m.Contribute(
                 session=owner.id,
-                epoch=fold.epoch,
+                epoch=state.epoch,
                 owner=effects.author.peer,
-                instance=fold.instance,
+                instance=state.instance,
                 definition=canonical_json(owner.written.definition),
                 record=owner.extended().to_bytes(),
                 updates=peer in self._exchange.updaters(),
                 token=owner.marks.token,
-                authority=fold.authority,
+                authority=state.authority,
                 model_name=effects.model_name(owner.record),
             ),
         )
@@ -169,7 +169,7 @@ class Contributors:
     def state(self, peer: PeerId) -> m.ContributorState | None:
         """What a PNode does for the session, or why it does nothing. ``None`` = the placement is a pipeline, or the PNode is gone."""
         owner, node = self._owner, self._owner.effects.nodes.usable(peer)
-        if not owner.fold.contributed or node is None:
+        if not owner.state.contributed or node is None:
             return None
         one = self._peers.get(peer)
         if one is None:
@@ -190,7 +190,7 @@ class Contributors:
     def go_on(self) -> None:
         """Begin the next step, or go on with it."""
         owner, steps, publishing = self._owner, self._owner.steps, self._publishing
-        if steps is None or not owner.running or not owner.fold.contributed:
+        if steps is None or not owner.running or not owner.state.contributed:
             return
         if publishing.versions.step < 0:
             if not publishing.busy:
@@ -230,7 +230,7 @@ class Contributors:
         owner, one = self._owner, self._peers.get(peer)
         if one is None or not owner.running:
             return
-        if (message.epoch, message.instance) != (owner.epoch, owner.fold.instance):
+        if (message.epoch, message.instance) != (owner.epoch, owner.state.instance):
             return
         if not message.refusal and not _is_sound(message, owner.recipe):
             self.strangers.doubt(peer)

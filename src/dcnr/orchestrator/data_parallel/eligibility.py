@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def obstacle(owner: Owner, peer: PeerId, node: Node) -> str:
     """Why a PNode cannot contribute; '' = it can."""
     offered = node.capabilities
-    numeric_class = next(iter(owner.fold.placement.values())).numeric_class
+    numeric_class = next(iter(owner.state.placement.values())).numeric_class
     if not node.available and peer not in owner.everybody():  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
     if peer in owner.audits.wrong:

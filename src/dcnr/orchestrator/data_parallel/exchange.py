@@ -65,8 +65,8 @@ class Exchange:
 
     def updaters(self) -> Sequence[PeerId]:
         """The host of the placement first."""
-        fold = self._owner.fold
-        return [next(iter(fold.placement.values())).peer, *(spot.peer for spot in fold.twins.values())]
+        state = self._owner.state
+        return [next(iter(state.placement.values())).peer, *(spot.peer for spot in state.twins.values())]
 
     def storing(self) -> PeerId | None:
         """The updater whose line carries a checkpoint, or soon will."""

@@ -36,7 +36,7 @@ class Publishing:
         self._gather = m.Gather(
             session=owner.id,
             epoch=owner.epoch,
-            instance=owner.fold.instance,
+            instance=owner.state.instance,
             step=step,
             summands=summands,
             slices=self._exchange.slices,

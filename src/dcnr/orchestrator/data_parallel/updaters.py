@@ -31,11 +31,11 @@ class Updaters:
     def begin(self) -> None:
         """A placement is in the log."""
         self._replacing = self._awaited = None
-        self._since = (self._owner.effects.now, self._owner.fold.base.step)
+        self._since = (self._owner.effects.now, self._owner.state.base.step)
 
     def other(self, peer: PeerId) -> PeerId | None:
         """The second updater beside ``peer``; ``None`` = ``peer`` is not one of two."""
-        both = self._owner.everybody() if self._owner.fold.two_updaters else {}
+        both = self._owner.everybody() if self._owner.state.two_updaters else {}
         return next(other for other in both if other != peer) if peer in both else None
 
     def report(self, peer: PeerId, message: m.Message) -> bool:
@@ -76,9 +76,9 @@ class Updaters:
         owner.effects.emit("updater_lost", owner.id, {"lost": peer, "by": other, "reason": reason})
 
     async def _replace(self, peer: PeerId, reason: str) -> None:
-        owner, instance, stores = self._owner, self._owner.fold.instance, peer in self._owner.hosts()
+        owner, instance, stores = self._owner, self._owner.state.instance, peer in self._owner.hosts()
         await self.log(peer, reason)
-        if owner.fold.instance != instance or not owner.running:
+        if owner.state.instance != instance or not owner.running:
             return
         self._replacing = None
         owner.effects.nodes.reserve(owner.id, owner.placing.needs(), updates=True)
@@ -115,7 +115,7 @@ class Updaters:
         owner, effects, limits = self._owner, self._owner.effects, self._owner.effects.limits
         peer, step = awaited
         size_bytes = sum(info.parameter_bytes for info in owner.network.vnodes.values())
-        if step == owner.fold.base.step:
+        if step == owner.state.base.step:
             size_bytes = owner.marks.size_bytes
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
         patience_s += size_bytes / limits.updater_least_bytes_per_s

@@ -193,10 +193,10 @@ class Serving:
         held = [s.base for s in self._sets.values() if s.owner is owner and s.base.step == step and not s.dead]
         if held:
             return held[0]
-        commits = [c for c in owner.fold.commits if (owner.id, c.step) not in self._unreadable]
+        commits = [c for c in owner.state.commits if (owner.id, c.step) not in self._unreadable]
         if step > 0:
             return next((c for c in commits if c.step == step), None)
-        if step < 0 and owner.fold.commits:
+        if step < 0 and owner.state.commits:
             return commits[-1] if commits else None
         return Base()
 
@@ -214,7 +214,7 @@ class Serving:
 
     def _newest(self, owner: Owner) -> Base:
         """The newest commit that no host has failed to read, or init."""
-        readable = [c for c in owner.fold.commits if (owner.id, c.step) not in self._unreadable]
+        readable = [c for c in owner.state.commits if (owner.id, c.step) not in self._unreadable]
         return readable[-1] if readable else Base()
 
     def evaluate(
@@ -307,7 +307,7 @@ class Serving:
             evaluation=evaluation,
         )
         self._sets[held.id] = held
-        spots = owner.fold.placement
+        spots = owner.state.placement
         here = (
             not operator
             and owner.running
@@ -462,7 +462,7 @@ class Serving:
             else:
                 self.effects.respond(asked.request, m.Refusal(kind="Unavailable", reason=reason))
         base = self._newest(held.owner)
-        there = held.base.manifest is None or held.base in held.owner.fold.commits
+        there = held.base.manifest is None or held.base in held.owner.state.commits
         if there and (held.owner.id, held.base.step) not in self._unreadable:
             base = held.base
         elif base.manifest is None or any(isinstance(asked, Pass) for asked in again):

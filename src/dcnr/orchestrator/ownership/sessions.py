@@ -29,7 +29,7 @@ from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.orchestrator.session_log import read_entries, read_state
 from dcnr.orchestrator.steps.targets import UNCOUNTED, Targets, load_targets
 from dcnr.protocol import messages as m
-from dcnr.session.log import Entry, Fold, definition_key, fold, record_key
+from dcnr.session.log import Entry, SessionState, apply_entry, definition_key, record_key
 from dcnr.session.record import Record, ambiguous
 
 NOBODY = PeerId("")
@@ -179,7 +179,7 @@ class Sessions:
         if reported != reason:
             self._effects.emit("session_unreadable", session, {"reason": reason})
 
-    def add(self, session: SessionId, record: Record, network: Network, state: Fold, targets: Targets) -> Owner:
+    def add(self, session: SessionId, record: Record, network: Network, state: SessionState, targets: Targets) -> Owner:
         """Register what is known of a session."""
         self._unreadable.pop(session, None)
         owner = Owner(
@@ -198,7 +198,7 @@ class Sessions:
         return owner
 
     async def _found(self, owner: Owner) -> None:
-        owner.follow(owner.fold)
+        owner.follow(owner.state)
         if owner.phase is not Phase.FOLLOWED:
             await owner.history.load()
         elif (peer := _owner_of(owner)) == self._effects.author.peer:
@@ -208,18 +208,18 @@ class Sessions:
 
     def _superseded(self, owner: Owner) -> None:
         """Follow a session, because another orchestrator owns it, or forget it, because another one has deleted it."""
-        if owner.fold.state == "deleted":
-            self._forget(owner.id, owner.fold)
+        if owner.state.state == "deleted":
+            self._forget(owner.id, owner.state)
         elif self.owners.get(owner.id) is owner:
             self._effects.flows.start(self.read(owner.id))
 
     async def remove(self, owner: Owner) -> None:
         """Remove a session whose log says that it is deleted."""
-        self._forget(owner.id, owner.fold)
+        self._forget(owner.id, owner.state)
         self._effects.emit("session_deleted", owner.id, {})
         await remove(self._effects, owner.id)
 
-    def _forget(self, session: SessionId, state: Fold) -> None:
+    def _forget(self, session: SessionId, state: SessionState) -> None:
         """``state``: that of the log, which says that the session is deleted."""
         self.owners.pop(session, None)
         self.deleted[session] = m.Withdraw(
@@ -300,7 +300,7 @@ class Sessions:
             owner.opens.targets = await load_targets(self._effects, owner.network, owner.record)
         except InvalidData as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
-            owner.follow(owner.fold)
+            owner.follow(owner.state)
             self._beats.watch_anew(before)
             return False
         await owner.history.load()
@@ -317,7 +317,7 @@ class Sessions:
     @property
     def unfinished(self) -> int:
         """Number of sessions that have not ended, those of other orchestrators included."""
-        return sum(owner.fold.state not in ENDED for owner in self.owners.values())
+        return sum(owner.state.state not in ENDED for owner in self.owners.values())
 
     def place_if_waiting(self) -> None:
         """Let all waiting sessions try again."""
@@ -352,12 +352,12 @@ class Sessions:
     async def fresh(self, owner: Owner) -> Owner:
         """Update a session from the log, unless this orchestrator owns it. Another object may have taken the place of ``owner``."""
         while not owner.active:
-            found = await read_entries(self._effects, owner.id, owner.fold.last + 1)
+            found = await read_entries(self._effects, owner.id, owner.state.last + 1)
             if owner.id in self._being_read:
                 return await self.newest(owner)
             current = self.owners.get(owner.id, owner)
             if current is not owner or owner.active or not found:
-                if current.phase not in ENDED or current.done_step() >= current.fold.newest().step:
+                if current.phase not in ENDED or current.done_step() >= current.state.newest().step:
                     return current
                 await current.history.load()  # Another request has read the log, and is still reading the losses.
                 return await self.newest(owner)
@@ -369,15 +369,15 @@ class Sessions:
 
     async def _apply(self, owner: Owner, found: list[bytes]) -> Owner:
         """Apply new entries of the log."""
-        state = owner.fold
+        state = owner.state
         try:
             for entry in map(Entry.from_bytes, found):
                 if entry.index > state.last:  # Another request has read the log meanwhile.
-                    state = fold(state, entry)
+                    state = apply_entry(state, entry)
         except ProtocolError as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
             return owner
-        if owner.phase in ENDED and (state.owner != owner.fold.owner or state.state not in ENDED):
+        if owner.phase in ENDED and (state.owner != owner.state.owner or state.state not in ENDED):
             # Another orchestrator has continued the session. What was begun here must not write to its log.
             owner.log.retire()
             await self.read(owner.id)
@@ -420,4 +420,4 @@ class Sessions:
 
 
 def _owner_of(owner: Owner) -> PeerId:
-    return owner.fold.owner.peer if owner.fold.owner is not None else NOBODY
+    return owner.state.owner.peer if owner.state.owner is not None else NOBODY

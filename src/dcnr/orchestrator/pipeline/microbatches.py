@@ -8,7 +8,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session.log import Fold
+from dcnr.session.log import SessionState
 from dcnr.session.record import Record
 from dcnr.session.rows import microbatch_rows
 
@@ -36,30 +36,32 @@ class Opens:
         self._opened: dict[Key, dict[PeerId, m.OpenMicrobatch]] = {}
         self._waiting: dict[Key, set[PeerId]] = {}
 
-    def open(self, fold: Fold, step: int, microbatch: int, *, done_step: int) -> None:
-        """Send references to the rows of a microbatch to the hosts in ``fold``'s placement."""
-        messages = self.messages(fold, step, microbatch, done_step=done_step)
+    def open(self, state: SessionState, step: int, microbatch: int, *, done_step: int) -> None:
+        """Send references to the rows of a microbatch to the hosts in ``state``'s placement."""
+        messages = self.messages(state, step, microbatch, done_step=done_step)
         self._opened[(step, microbatch)] = messages
         self._waiting[(step, microbatch)] = set(messages)
         for peer, message in messages.items():
             self._effects.send(peer, message)
 
-    def messages(self, fold: Fold, step: int, microbatch: int, *, done_step: int = 0) -> dict[PeerId, m.OpenMicrobatch]:
+    def messages(
+        self, state: SessionState, step: int, microbatch: int, *, done_step: int = 0
+    ) -> dict[PeerId, m.OpenMicrobatch]:
         """What opens a microbatch at each host that needs its rows."""
         record = self._record
         token = self._effects.token(f"rows/{record.dataset}")
         by_peer: dict[PeerId, dict[str, None]] = {}
         for vnode, columns in self._columns.items():
-            by_peer.setdefault(fold.placement[vnode].peer, {}).update(dict.fromkeys(columns))
-        for host, twin in fold.twins.items():
+            by_peer.setdefault(state.placement[vnode].peer, {}).update(dict.fromkeys(columns))
+        for host, twin in state.twins.items():
             if host in by_peer:
                 by_peer[twin.peer] = by_peer[host]
         rows, valid = self._rows(step, microbatch, record.recipe.rows), self.valid_targets(step)
         return {
             peer: m.OpenMicrobatch(
                 session=self._id,
-                epoch=fold.epoch,
-                instance=fold.instance,
+                epoch=state.epoch,
+                instance=state.instance,
                 step=step,
                 microbatch=microbatch,
                 rows=(

@@ -50,7 +50,7 @@ from dcnr.orchestrator.session_log import add_up, read_entries
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
-from dcnr.session.log import Base, Extension, Fold, definition_key
+from dcnr.session.log import Base, Extension, SessionState, definition_key
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 from dcnr.session.release import Release
@@ -111,34 +111,34 @@ class Clients:
                 name = (await self._sessions.newest(owner)).id
 
     def _whose(self, owner: Owner) -> tuple[PeerId, tuple[str, ...]]:
-        peer = owner.fold.owner.peer if owner.fold.owner is not None else PeerId("")
+        peer = owner.state.owner.peer if owner.state.owner is not None else PeerId("")
         return peer, self._beats.addresses(peer)
 
     def _info(self, owner: Owner) -> m.SessionInfo:
         peer, addresses = self._whose(owner)
-        fold = owner.fold
+        state = owner.state
         return m.SessionInfo(
             session=owner.id,
             network=owner.network.id,
             network_name=owner.record.network_name,
             dataset=owner.record.dataset,
-            state=owner.state,
+            state=owner.status,
             reason=owner.reason or owner.checkpoints.full or (self._beats.store_health.stalled if owner.active else ""),
             # For a followed session the log only says which commits exist.
-            step=max(owner.done_step(), fold.newest().step),
+            step=max(owner.done_step(), state.newest().step),
             steps=owner.recipe.steps,
             loss=owner.history.steps[-1].loss if owner.history.steps else float("nan"),
-            committed_step=fold.newest().step,
+            committed_step=state.newest().step,
             epoch=owner.epoch,
             created_unix_s=owner.record.created_unix_s,
-            placement=tuple(m.Location(vnode=v, peer=s.peer, worker=s.worker) for v, s in fold.placement.items()),
+            placement=tuple(m.Location(vnode=v, peer=s.peer, worker=s.worker) for v, s in state.placement.items()),
             record=owner.record.unnamed().to_bytes(),
             measured=tuple(owner.times.values()),
             owner=peer,
             owner_addresses=addresses,
             name=owner.record.name,
             validation=json.dumps(validation) if (validation := owner.validation()) else "",
-            twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in fold.twins.items()),
+            twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.twins.items()),
             audits=() if self._ledger is None else self._ledger.audits(owner.id),
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),
@@ -252,14 +252,14 @@ class Clients:
         else:
             await self._sessions.all_fresh()
             owner = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
-            if not owner.fold.commits:  # Clients would wait for what is only unavailable.
+            if not owner.state.commits:  # Clients would wait for what is only unavailable.
                 raise NotFound(f"session {owner.id[:12]} has no checkpoint yet")
         if reason := recomputed(owner.served):
             raise NotInThisVersion(f"model {owner.record.network_name!r} cannot answer questions: {reason}")
         await owner.commits.load()
         found = [
             (commit.step, owner.commits.manifests.get(commit.manifest))
-            for commit in owner.fold.commits
+            for commit in owner.state.commits
             if commit.manifest
         ]
         readable = [(step, manifest) for step, manifest in found if manifest is not None]
@@ -332,7 +332,7 @@ class Clients:
             return self._sessions.find(target)
         except UnknownName:
             network = self._sessions.find_network(target)
-        owners = [o for o in self._sessions.owners.values() if o.network.id == network.id and o.fold.commits]
+        owners = [o for o in self._sessions.owners.values() if o.network.id == network.id and o.state.commits]
         if not owners:
             names = ", ".join(map(repr, self.releases.names_of(network.id)[-3:]))
             instead = f", or name a release of it: {names}" if names else ""
@@ -350,7 +350,7 @@ class Clients:
             network = self._sessions.find_network(target)
         owners = [o for o in self._sessions.owners.values() if o.network.id == network.id]
         if owners:
-            return max(owners, key=lambda o: (bool(o.fold.commits), o.record.created_unix_s, o.id))
+            return max(owners, key=lambda o: (bool(o.state.commits), o.record.created_unix_s, o.id))
         return self._without_session(network)
 
     def _without_session(self, network: Network, release: Release | None = None) -> Owner:
@@ -387,7 +387,7 @@ class Clients:
             id=record.id,
             record=record,
             network=network,
-            state=replace(Fold(), commits=commits),
+            state=replace(SessionState(), commits=commits),
             targets=Targets({}),
             evaluate=self._serving.evaluate,
             auditors=self._sessions.auditors,
@@ -402,7 +402,7 @@ class Clients:
 
     async def _control(self, request: int, message: m.ControlSession, owner: Owner) -> m.Controlled | None:
         if message.action == "extend" and _is_extended(owner, message):
-            return m.Controlled(session=owner.id, state=owner.state)
+            return m.Controlled(session=owner.id, state=owner.status)
         match message.action:
             case "stop":
                 await owner.control.stop()
@@ -417,7 +417,7 @@ class Clients:
                 await self._soon(self._sessions.remove(owner))
             case action:
                 raise UsageError(f"unknown action {action!r}: expected stop, suspend, resume, extend or delete")
-        self._effects.respond(request, m.Controlled(session=owner.id, state=owner.state))
+        self._effects.respond(request, m.Controlled(session=owner.id, state=owner.status))
         self._sessions.place_if_waiting()
         if message.action == "suspend":
             owner.go_on()
@@ -427,7 +427,7 @@ class Clients:
 
     async def _resume(self, owner: Owner, extension: Extension | None = None) -> None:
         check_charter(self._effects, owner.network.id, owner.record.dataset)
-        if owner.fold.state in ENDED:
+        if owner.state.state in ENDED:
             check_limit(self._effects, "sessions", 1 + self._sessions.unfinished)
         if await self._effects.read(dataset.manifest_key(owner.record.dataset)) is None:
             raise Refused(f"its dataset {owner.record.dataset[:12]} was deleted: add the same data again first")
@@ -446,15 +446,15 @@ class Clients:
         return m.Garbage(session=owner.id, keys=keys)
 
     def _locate(self, owner: Owner, vnode: Any) -> m.Located:
-        spot = owner.fold.placement.get(vnode)
+        spot = owner.state.placement.get(vnode)
         if spot is None:
             raise UsageError(f"session {owner.id} has no VNode {vnode!r} placed")
         node = self._effects.nodes.get(spot.peer)
         return m.Located(
             peer=spot.peer,
             addresses=node.descriptor.addresses if node else (),
-            instance=owner.fold.instance,
-            log_index=LogIndex(owner.fold.instance),
+            instance=owner.state.instance,
+            log_index=LogIndex(owner.state.instance),
         )
 
     async def _read(self, owner: Owner) -> m.SessionFiles:
@@ -477,9 +477,9 @@ class Clients:
 
 def _is_extended(owner: Owner, message: m.ControlSession) -> bool:
     """Whether the session already has the requested steps, because the client repeats a request whose answer was lost."""
-    if not owner.fold.extensions or not (owner.active or owner.phase is Phase.FINISHED):
+    if not owner.state.extensions or not (owner.active or owner.phase is Phase.FINISHED):
         return False
-    newest = owner.fold.extensions[-1]
+    newest = owner.state.extensions[-1]
     return message.steps == newest.steps and message.learning_rate in (0.0, newest.learning_rate)
 
 

@@ -32,7 +32,7 @@ from dcnr.session import dataset
 from dcnr.session.checkpoint import Manifest, checkpoint_named
 from dcnr.session.columns import reading
 from dcnr.session.fit import context_of, same_weights
-from dcnr.session.log import Fold, manifest_key, object_key, record_key
+from dcnr.session.log import SessionState, manifest_key, object_key, record_key
 from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
 from dcnr.session.recipe import PORTABLE, Recipe
@@ -98,7 +98,7 @@ class Creation:
         found = await effects.write(record_key(record.id), record.to_bytes(), late)
         if record.id not in sessions.owners:
             if found is None or found == record.to_bytes():
-                owner = sessions.add(record.id, record, network, Fold(), targets)
+                owner = sessions.add(record.id, record, network, SessionState(), targets)
                 created = {"network": record.network_name, "steps": record.recipe.steps}
                 effects.emit("session_created", record.id, with_model_name(created, effects.model_name(record)))
                 owner.acquire()
@@ -147,10 +147,10 @@ class Creation:
                 manifest=await self._effects.dataset(release.dataset),
             )
             return learned, release.source
-        commits = {commit.step: commit for commit in owner.fold.commits}
+        commits = {commit.step: commit for commit in owner.state.commits}
         if not commits:
             raise UsageError(f"session {owner.id} has no checkpoint yet, so there are no weights to start with")
-        commit = owner.fold.newest() if step is None else commits.get(step)
+        commit = owner.state.newest() if step is None else commits.get(step)
         if commit is None:
             known = ", ".join(map(str, commits))
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}, but of {known}")

@@ -72,7 +72,7 @@ class Followers:
             if stalled := self._store_health.stalled:
                 self._effects.respond(request, self._record_of(owner, STALLED, {"reason": stalled}), last=False)
             return
-        step = owner.fold.newest().step
+        step = owner.state.newest().step
         data: dict[str, Any] = {"step": step}
         if owner.phase is Phase.FINISHED:
             data["loss"] = owner.history.steps[-1].loss if owner.history.steps else 0.0

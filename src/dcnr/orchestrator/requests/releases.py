@@ -344,9 +344,9 @@ class StoredReleases:
 
     async def _copied(self, request: int, owner: Owner, step: int, name: str) -> Release:
         """A new release with the weights of a checkpoint. Raises :class:`UsageError` and :class:`Unavailable`."""
-        commit = next((commit for commit in owner.fold.commits if commit.step == step), None)
+        commit = next((commit for commit in owner.state.commits if commit.step == step), None)
         if commit is None or commit.manifest is None:
-            known = ", ".join(str(commit.step) for commit in owner.fold.commits) or "none"
+            known = ", ".join(str(commit.step) for commit in owner.state.commits) or "none"
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}; it has {known}")
         owner.commits.held.append(step)
         try:

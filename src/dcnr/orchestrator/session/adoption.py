@@ -28,23 +28,23 @@ async def acquire(owner: Owner) -> None:
     """Write ``Acquire``. Then a new session is placed. The hosts of an interrupted one continue, or it is rolled back to its newest
     complete state."""
     await owner.log.acquire()
-    if owner.fold.state in ENDED:  # An earlier process of this orchestrator has written that.
-        owner.become(Phase(owner.fold.state))
-        owner.reason = owner.fold.reason
+    if owner.state.state in ENDED:  # An earlier process of this orchestrator has written that.
+        owner.become(Phase(owner.state.state))
+        owner.reason = owner.state.reason
         return
-    if owner.done_step() < owner.fold.furthest().step:
+    if owner.done_step() < owner.state.furthest().step:
         await owner.effects.flows.run(owner.history.load())
-    if owner.fold.since in ("", *RESUMING):
+    if owner.state.since in ("", *RESUMING):
         owner.placing.next_kind = Kind.PLACE
         owner.placing.place()
         return
     owner.placing.next_kind = Kind.ROLLBACK
-    newest = owner.fold.newest()
+    newest = owner.state.newest()
     await owner.effects.flows.run(owner.commits.load_base())
     owner.marks.recall()
     # Hosts delete states that a commit contains, so the session cannot continue from a damaged commit.
-    sound = owner.fold.newest() == newest and owner.commits.has_losses(owner.fold.base.step)
-    if not sound or owner.fold.since == CORRECTING or not await _adopt(owner):
+    sound = owner.state.newest() == newest and owner.commits.has_losses(owner.state.base.step)
+    if not sound or owner.state.since == CORRECTING or not await _adopt(owner):
         owner.placing.roll_back()
 
 
@@ -52,25 +52,25 @@ async def _adopt(owner: Owner) -> bool:
     """Take over while the hosts continue; only their commander changes. Returns whether that is possible."""
     owner.become(Phase.ADOPTING)
     owner.audits.began(owner.hosting.base(), taken_over=owner.commits.known())
-    owner.twins.begin(owner.fold.base.step)
+    owner.twins.begin(owner.state.base.step)
     owner.takeover = Takeover(
         effects=owner.effects,
         log=owner.log,
         id=owner.id,
         hosts=owner.everybody(),
-        shelf_token=owner.marks.token if owner.fold.contributed else "",
+        shelf_token=owner.marks.token if owner.state.contributed else "",
     )
     adoption, accepted = owner.takeover.adoption, await owner.takeover.accepted(owner.flows)
-    base, instance, answers = owner.fold.base, owner.fold.instance, adoption.answers
-    if accepted and owner.fold.two_updaters:
+    base, instance, answers = owner.state.base, owner.state.instance, adoption.answers
+    if accepted and owner.state.two_updaters:
         accepted = await _keep_updaters(owner, adoption)
     owner.takeover = None
     if not accepted:
         return False
     late = sorted(p for p, a in answers.items() if a.instance != instance)
-    if late and not (owner.fold.since in PLACING and untouched(adoption, instance, base.step)):
+    if late and not (owner.state.since in PLACING and untouched(adoption, instance, base.step)):
         return False
-    if not owner.commits.has_losses(base.step) or (late and owner.fold.on_pnodes() and owner.marks.base() is None):
+    if not owner.commits.has_losses(base.step) or (late and owner.state.on_pnodes() and owner.marks.base() is None):
         return False  # The states of the base are lost.
     owner.placing.begin(base.step)
     if late:
@@ -81,9 +81,9 @@ async def _adopt(owner: Owner) -> bool:
         owner.hosting.send_tickets()
         return True
     assert owner.steps is not None
-    stateful = frozenset(s.peer for v, s in owner.fold.placement.items() if owner.network.vnodes[v].parameters)
-    find = updated if owner.fold.contributed else standing
-    found = find(adoption, owner.steps, owner.fold.furthest().step, stateful)
+    stateful = frozenset(s.peer for v, s in owner.state.placement.items() if owner.network.vnodes[v].parameters)
+    find = updated if owner.state.contributed else standing
+    found = find(adoption, owner.steps, owner.state.furthest().step, stateful)
     if found is None:
         for _, message in adoption.reports:
             owner.failures.inherited(message)
@@ -95,9 +95,9 @@ async def _adopt(owner: Owner) -> bool:
 
 async def _keep_updaters(owner: Owner, adoption: Adoption) -> bool:
     """If only one of two updaters has the session, it goes on alone. Returns whether any is left."""
-    fold, answers = owner.fold, adoption.answers
-    missing = [p for p in owner.everybody() if p not in answers or answers[p].instance != fold.instance]
-    if len(answers) == 2 and fold.since in PLACING and untouched(adoption, fold.instance, fold.base.step):
+    state, answers = owner.state, adoption.answers
+    missing = [p for p in owner.everybody() if p not in answers or answers[p].instance != state.instance]
+    if len(answers) == 2 and state.since in PLACING and untouched(adoption, state.instance, state.base.step):
         return True  # Tickets can still be sent.
     if len(missing) == 1:
         await owner.effects.flows.run(owner.updaters.log(missing[0], "it was gone when the orchestrator took over"))
@@ -134,7 +134,7 @@ def _continue(owner: Owner, found: Standing, adoption: Adoption) -> None:
             owner.open(*key)  # Send it again to all hosts; those that have it will recognise it.
         owner.finish_if_done()
         owner.go_on()
-    if owner.fold.contributed:
+    if owner.state.contributed:
         owner.moves.began(found.done_step)
         # One updater may be a step ahead of the other.
         for peer, message in adoption.reports:
@@ -187,7 +187,7 @@ class Takeover:
         self._id = id
         self._hosts = hosts
         self._shelf_token = shelf_token
-        self._one_is_enough = log.fold.two_updaters
+        self._one_is_enough = log.state.two_updaters
         self._then: Callable[[bool], None] = lambda accepted: None
 
     async def accepted(self, flows: Flows) -> bool:
@@ -232,12 +232,12 @@ class Takeover:
         if node is not None and node.descriptor.incarnation == self._hosts[peer]:
             message = m.Adopt(
                 session=self._id,
-                epoch=self._log.fold.epoch,
+                epoch=self._log.state.epoch,
                 owner=self._effects.author.peer,
                 acquire=self._log.acquired,
                 token=self._effects.token(f"objects/{self._id}/read"),
-                authority=self._log.fold.authority,
-                batched=self._log.fold.contributed or not self._log.fold.twins,
+                authority=self._log.state.authority,
+                batched=self._log.state.contributed or not self._log.state.twins,
                 shelf_token=self._shelf_token,
             )
             self._effects.send(peer, message)
@@ -257,7 +257,7 @@ class Takeover:
 
     def answered(self, peer: PeerId, message: m.Adopted) -> None:
         adoption = self.adoption
-        if message.epoch != self._log.fold.epoch or peer not in adoption.waiting:
+        if message.epoch != self._log.state.epoch or peer not in adoption.waiting:
             return
         if self._effects.nodes[peer].descriptor.incarnation != self._hosts[peer]:
             return

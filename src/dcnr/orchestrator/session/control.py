@@ -29,7 +29,7 @@ class Control:
         await owner.log.written(Kind.STOP, lambda index: owner.evaluations.logged())
         if owner.phase is Phase.STOPPING:  # After a repeated request it is already stopped, or even resumed.
             owner.end(Phase.STOPPED, "")
-            owner.emit(events.Stopped(step=owner.fold.newest().step))
+            owner.emit(events.Stopped(step=owner.state.newest().step))
 
     def suspend(self) -> None:
         """Store the state after the next step, then end, so that :meth:`resume` continues from there. A session that waits
@@ -42,7 +42,7 @@ class Control:
             owner.checkpoints.wanted = True
         else:
             owner.interrupt()
-            owner.suspend(owner.fold.newest().step, events.REQUESTED)
+            owner.suspend(owner.state.newest().step, events.REQUESTED)
 
     async def resume(self, extension: Extension | None = None) -> None:
         """Let the session continue from its newest commit, with ``extension`` for more steps. Call ``placing.place`` of the owner
@@ -63,7 +63,7 @@ class Control:
             await owner.log.written(Kind.EXTEND, lambda index: extension.to_json())
         if owner.phase is Phase.ACQUIRING:
             owner.become(Phase.STARTING)
-        owner.emit(events.Resumed(step=owner.fold.newest().step))
+        owner.emit(events.Resumed(step=owner.state.newest().step))
         owner.failures.logged()
         owner.placing.begin_again()
 

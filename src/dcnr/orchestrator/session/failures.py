@@ -36,7 +36,7 @@ class Failures:
 
     def known(self) -> tuple[tuple[int, str], ...]:
         """All that count, for the next placement's entry."""
-        return (*self._owner.fold.failures, *self._new)
+        return (*self._owner.state.failures, *self._new)
 
     def logged(self) -> None:
         """A placement that names them is in the log, or the session was resumed."""
@@ -66,7 +66,7 @@ class Failures:
             if owner.steps is steps:
                 self.task_failed(vnode, step, reason, final=agreed)
 
-        if owner.audits.audit_not_finite(step, owner.fold.placement[vnode].peer, confirmed):
+        if owner.audits.audit_not_finite(step, owner.state.placement[vnode].peer, confirmed):
             self._confirming = steps
         else:
             self.task_failed(vnode, step, reason)
@@ -84,13 +84,13 @@ class Failures:
             self._state_unreadable(vnode, reason)
             return
         # The loss of a machine or a process says nothing about the step. Hosts of a pipeline have neither, and could say so for ever.
-        if cause in ("member", "hang") and owner.fold.contributed:
+        if cause in ("member", "hang") and owner.state.contributed:
             owner.placing.roll_back()
             return
         if final or cause == "divergence":
             owner.effects.flows.start(self._fail(step, vnode, reason))
             return
-        host = owner.fold.placement[vnode].peer
+        host = owner.state.placement[vnode].peer
         if step in {known for known, _ in self.known()}:
             # A previous owner may have known who had failed first.
             mine = self._hosts.setdefault(step, host) == host
@@ -127,8 +127,8 @@ class Failures:
     def state_refused(self, peer: PeerId, reason: str) -> None:
         """The data service has refused a host's state, because its bytes do not have the hash or size that the host has announced. That may
         happen once. If it happens again before the next commit, the session could never store anything with this host."""
-        owner, newest = self._owner, self._owner.fold.newest().step
-        hosted = tuple(v for v, spot in owner.fold.placement.items() if spot.peer == peer)
+        owner, newest = self._owner, self._owner.state.newest().step
+        hosted = tuple(v for v, spot in owner.state.placement.items() if spot.peer == peer)
         if not owner.running or not hosted:
             return
         if self._refused.get(peer) != newest:
@@ -143,16 +143,16 @@ class Failures:
     def _state_unreadable(self, vnode: VNodeId, reason: str) -> None:
         """A host could not read its state: find out whether the commit is damaged or the error was temporary."""
         owner = self._owner
-        base, marks, commits = owner.fold.base, owner.marks, owner.commits
+        base, marks, commits = owner.state.base, owner.marks, owner.commits
         if base.manifest is None and owner.record.init is not None:
             owner.suspend(0, f"the initial weights of the session cannot be read: {reason}")
             return
-        if owner.fold.on_pnodes():
+        if owner.state.on_pnodes():
             if (holder := owner.hosting.holder(vnode)) is not None:
                 marks.drop_keeper(vnode, holder)
             else:
                 marks.forget()
-        if base.manifest is None or base.manifest not in commits.manifests or owner.fold.on_pnodes():
+        if base.manifest is None or base.manifest not in commits.manifests or owner.state.on_pnodes():
             owner.placing.roll_back()
             return
         owner.become(Phase.RECOVERING)

@@ -35,7 +35,7 @@ class History:
 
     async def load(self) -> None:
         """Read the history before this start: the steps up to the newest commit, with their losses."""
-        known, self._inherited = self._owner.commits, self._owner.fold.last
+        known, self._inherited = self._owner.commits, self._owner.state.last
         await known.load_losses()
         self.steps = [
             self._event(step, loss, known.scales.get(step, 1.0), {}) for step, loss in sorted(known.losses.items())
@@ -82,14 +82,14 @@ class History:
 
     def _count(self) -> None:
         """Tell the roster what the hosts of a pipeline and their twins have computed for a step."""
-        owner, fold = self._owner, self._owner.fold
-        if fold.contributed:
+        owner, state = self._owner, self._owner.state
+        if state.contributed:
             return
-        if self._shares[0] != fold.last:
-            self._shares = fold.last, Counter()
-            for vnode, spot in fold.placement.items():
+        if self._shares[0] != state.last:
+            self._shares = state.last, Counter()
+            for vnode, spot in state.placement.items():
                 flops = TRAINING_FLOPS * owner.recipe.batch_size * owner.network.vnodes[vnode].flops_per_row
-                self._shares[1].update({each.peer: flops for each in (spot, fold.twins.get(spot.peer, spot))})
+                self._shares[1].update({each.peer: flops for each in (spot, state.twins.get(spot.peer, spot))})
         for peer, flops in self._shares[1].items():
             owner.effects.nodes.count(peer, flops)
 

@@ -75,7 +75,7 @@ class Moves:
     def move_if_needed(self) -> None:
         """Start a move if a host leaves or another placement would be much better, unless one is in progress."""
         owner, effects = self._owner, self._owner.effects
-        if self._planning or not owner.running or owner.fold.two_updaters:  # One of them just goes on alone.
+        if self._planning or not owner.running or owner.state.two_updaters:  # One of them just goes on alone.
             return
         if self.leaving():
             problem = self._problem()
@@ -85,7 +85,7 @@ class Moves:
                 effects.flows.start(self._replace_leaving(problem))
         elif effects.now >= self._weigh_at and not owner.marks.wanted:
             self._weigh_at = Instant(effects.now + effects.limits.rebalance_every_s)
-            if owner.fold.contributed:
+            if owner.state.contributed:
                 self._pair_if_worthwhile()
                 return
             problem = self._problem()
@@ -124,10 +124,10 @@ class Moves:
             self._owner.effects.flows.start(self._place(problem, pairing=heir is not None))
 
     async def _place(self, problem: Problem, *, pairing: bool) -> None:
-        owner, instance = self._owner, self._owner.fold.instance
+        owner, instance = self._owner, self._owner.state.instance
 
         def complete() -> bool:
-            return owner.running and owner.marks.held() and owner.fold.instance == instance
+            return owner.running and owner.marks.held() and owner.state.instance == instance
 
         answer = await self._planned(problem)
         if not complete():
@@ -153,19 +153,19 @@ class Moves:
         computes can get a second one."""
         owner, effects = self._owner, self._owner.effects
         answer = await self._planned(problem)
-        steps, fold, limits = owner.steps, owner.fold, effects.limits
+        steps, state, limits = owner.steps, owner.state, effects.limits
         classes = {c.peer: c.numeric_class for c in problem.candidates}
-        now = {v: spot.peer for v, spot in fold.placement.items()}
+        now = {v: spot.peer for v, spot in state.placement.items()}
         if isinstance(answer, str) or steps is None or not owner.running:
             return
-        if {spot.numeric_class for spot in fold.placement.values()} != {classes[p] for p in answer.spots.values()}:
+        if {spot.numeric_class for spot in state.placement.values()} != {classes[p] for p in answer.spots.values()}:
             return  # Another numeric class would cost exactness.
         since, first = self._since
         done = steps.done_step - first
         if done < limits.rebalance_steps or steps.done_step < owner.done_step():
             return  # Its speed is not known yet, or it computes steps again.
         self._weighed = problem
-        alone = set(now.values()) - fold.twins.keys() if answer.twins else set()
+        alone = set(now.values()) - state.twins.keys() if answer.twins else set()
         if alone:
             effects.emit("pairing", owner.id, {"peers": sorted(alone)})
             self._empty_pipeline()
@@ -197,7 +197,7 @@ class Moves:
 
     def _second(self, answer: Placement | str) -> PeerId | None:
         """The second updater of a placement in which the first one stays."""
-        if isinstance(answer, str) or not answer.contributed or answer.spots != self._owner.fold.spots():
+        if isinstance(answer, str) or not answer.contributed or answer.spots != self._owner.state.spots():
             return None
         return next(iter(answer.twins.values()), None)
 
@@ -233,9 +233,9 @@ class Moves:
 
     async def _pair(self, problem: Problem, cost_s: float, most_s: float) -> None:
         """The session is expected to stop for ``cost_s``, and may do so for ``most_s``."""
-        owner, effects, instance = self._owner, self._owner.effects, self._owner.fold.instance
+        owner, effects, instance = self._owner, self._owner.effects, self._owner.state.instance
         second = self._second(await self._planned(problem)) if len(problem.candidates) > 1 else None
-        if second is None or not owner.running or owner.fold.instance != instance or owner.checkpoints.wanted:
+        if second is None or not owner.running or owner.state.instance != instance or owner.checkpoints.wanted:
             return
         # The time doubles with every attempt that was given up.
         cost_s *= 2**self._pairings

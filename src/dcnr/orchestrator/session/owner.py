@@ -46,7 +46,7 @@ from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
 from dcnr.session import events
-from dcnr.session.log import Base, Fold, Kind, extended
+from dcnr.session.log import Base, Kind, SessionState, extended
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 
@@ -64,7 +64,7 @@ class Owner:
         id: SessionId,
         record: Record,
         network: Network,
-        state: Fold,
+        state: SessionState,
         targets: Targets,
         evaluate: Evaluate,
         auditors: Auditors,
@@ -155,14 +155,14 @@ class Owner:
     # --- properties -----------------------------------------------------------------------------------------
 
     @property
-    def fold(self) -> Fold:
+    def state(self) -> SessionState:
         """The state that follows from the log."""
-        return self.log.fold
+        return self.log.state
 
     @property
     def recipe(self) -> Recipe:
         """The recipe in the record, with the steps that were added later."""
-        return extended(self.record.recipe, self.fold.extensions)
+        return extended(self.record.recipe, self.state.extensions)
 
     def extended(self) -> Record:
         """The record as PNodes need it, with that recipe."""
@@ -170,7 +170,7 @@ class Owner:
 
     @property
     def epoch(self) -> Epoch:
-        return self.fold.epoch
+        return self.state.epoch
 
     @property
     def running(self) -> bool:
@@ -182,9 +182,9 @@ class Owner:
         return self.phase not in ENDED and self.phase is not Phase.FOLLOWED
 
     @property
-    def state(self) -> str:
+    def status(self) -> str:
         """The phase, as reported to clients."""
-        return self.fold.state if self.phase is Phase.DELETING else self.phase.reported
+        return self.state.state if self.phase is Phase.DELETING else self.phase.reported
 
     def become(self, phase: Phase) -> None:
         """Change the phase, which :data:`~dcnr.orchestrator.session.phase.CHANGES` must allow."""
@@ -194,20 +194,20 @@ class Owner:
 
     def hosts(self) -> dict[PeerId, Incarnation]:
         """PNodes of the current placement."""
-        return {s.peer: s.incarnation for s in self.fold.placement.values()}
+        return {s.peer: s.incarnation for s in self.state.placement.values()}
 
     def has(self, peer: PeerId, vnode: VNodeId) -> bool:
         """Whether a PNode hosts a VNode. Only its host may report about it."""
-        spot = self.fold.placement.get(vnode)
+        spot = self.state.placement.get(vnode)
         return spot is not None and spot.peer == peer
 
     def everybody(self) -> dict[PeerId, Incarnation]:
         """The same, with their twins."""
-        return self.hosts() | {s.peer: s.incarnation for s in self.fold.twins.values()}
+        return self.hosts() | {s.peer: s.incarnation for s in self.state.twins.values()}
 
     def validation(self) -> Mapping[str, Any]:
         """Data of the newest evaluation."""
-        return self.evaluations.newest or self.fold.validation
+        return self.evaluations.newest or self.state.validation
 
     def done_step(self) -> int:
         return self.history.steps[-1].step if self.history.steps else 0
@@ -234,20 +234,20 @@ class Owner:
         """Compute the steps after ``base_step`` on the current placement."""
         self.steps = StepMachine(
             network=self.network,
-            segments=self.network.segments({v: str(peer) for v, peer in self.fold.spots().items()}),
+            segments=self.network.segments({v: str(peer) for v, peer in self.state.spots().items()}),
             recipe=self.recipe,
             base_step=base_step,
-            window=self.fold.window,
+            window=self.state.window,
             twins=self.twins.pairs,
             counts=self.twins.counts,
-            audited=self.audits.wanted or self.fold.contributed,
+            audited=self.audits.wanted or self.state.contributed,
         )
         self.times = self.steps.times
         return self.steps
 
     def go_on(self) -> None:
         """Open microbatches up to the size of the window."""
-        if self.fold.contributed:
+        if self.state.contributed:
             self.contributors.go_on()
             return
         steps = self.steps
@@ -267,18 +267,18 @@ class Owner:
     def open(self, step: int, microbatch: int) -> None:
         """Let the hosts begin with a microbatch."""
         assert self.steps is not None
-        self.opens.open(self.fold, step, microbatch, done_step=self.steps.closed_step)
+        self.opens.open(self.state, step, microbatch, done_step=self.steps.closed_step)
 
     # --- finishing ------------------------------------------------------------------------------------------
 
     def finish_if_done(self) -> None:
         last = self.recipe.steps
-        if self.running and self.fold.newest().step < self.fold.base.step == last and not self.checkpoints.busy:
+        if self.running and self.state.newest().step < self.state.base.step == last and not self.checkpoints.busy:
             # The last commit turned out to be damaged after this placement had started from it. No microbatch would be opened,
             # so no host would load it and notice.
             self.placing.roll_back()
             return
-        if not self.running or self.fold.newest().step != last or self.evaluations.busy or self.checkpoints.busy:
+        if not self.running or self.state.newest().step != last or self.evaluations.busy or self.checkpoints.busy:
             return
         if not self.audits.busy:
             self.effects.flows.start(self._finish(last))
@@ -298,8 +298,8 @@ class Owner:
         self.contributors.lost(peer)
         if self.phase is Phase.ACQUIRING or self.phase not in ONGOING:
             return
-        updates = self.fold.contributed and peer in self.everybody()
-        hosted = tuple(v for v, s in self.fold.placement.items() if s.peer == peer or updates)
+        updates = self.state.contributed and peer in self.everybody()
+        hosted = tuple(v for v, s in self.state.placement.items() if s.peer == peer or updates)
         if self.takeover is not None and self.takeover.goes_on_without(peer):
             return
         if self.updaters.lost(peer, reason) if updates else peer in self.everybody() and self.twins.lost(peer):
@@ -317,7 +317,7 @@ class Owner:
         self.marks.lost()
         self.emit(events.PNodeLost(peer=peer, reason=reason, vnodes=hosted))
         self.recovery.begin(heard_at, self.done_step())
-        if self.phase is Phase.WAITING and not self.fold.instance:
+        if self.phase is Phase.WAITING and not self.state.instance:
             return
         self.placing.roll_back()
 
@@ -325,7 +325,7 @@ class Owner:
         if self.phase is Phase.RECOVERING:
             self.placing.place()
         elif self.running and self.checkpoints.held():
-            self.suspend(self.fold.newest().step, events.REQUESTED)
+            self.suspend(self.state.newest().step, events.REQUESTED)
         elif self.running and self.marks.held() and not self.checkpoints.committing:
             self.moves.place()
 
@@ -339,7 +339,7 @@ class Owner:
             Kind.SUSPEND, lambda index: {"step": step, "reason": reason, **self.evaluations.logged()}
         )
         self.end(Phase.SUSPENDED, reason)
-        self.emit(events.Suspended(step=self.fold.newest().step, reason=reason))
+        self.emit(events.Suspended(step=self.state.newest().step, reason=reason))
 
     def _step_down(self, reason: str) -> None:
         self.effects.nodes.cede(self.id)
@@ -356,9 +356,9 @@ class Owner:
         """Check whether another orchestrator has written to the log, and step down if it has."""
         self.effects.flows.start(self.log.find_successor())
 
-    def follow(self, state: Fold) -> None:
+    def follow(self, state: SessionState) -> None:
         """Another orchestrator owns the session, or it has ended. ``state`` is the current state of the log."""
-        self.log.fold = state
+        self.log.state = state
         self.become(Phase(state.state) if state.state in ENDED else Phase.FOLLOWED)
         self.reason = state.reason
 

@@ -15,7 +15,7 @@ from dcnr.orchestrator.session.waiting import why_it_waits
 from dcnr.orchestrator.session_log import Body
 from dcnr.protocol import messages as m
 from dcnr.session import events
-from dcnr.session.log import Base, Fold, Kind, Spot, placed
+from dcnr.session.log import Base, Kind, SessionState, Spot, placed
 
 if TYPE_CHECKING:
     from dcnr.orchestrator.session.owner import Owner
@@ -77,7 +77,7 @@ class Placing:
         owner = self._owner
         # If this placement is replaced meanwhile, the next one needs that too.
         await owner.effects.flows.run(self._read())
-        if owner.record.init is not None and owner.commits.initial is None and not owner.fold.commits:
+        if owner.record.init is not None and owner.commits.initial is None and not owner.state.commits:
             owner.suspend(0, "the initial weights of the session cannot be read")
             return
         answer = await self._find()
@@ -90,7 +90,7 @@ class Placing:
         await owner.planner.locate(owner.record.dataset)
         await owner.commits.load()
         # The known history may come from a manifest that is no longer a commit; then start from the beginning.
-        if owner.done_step() < owner.fold.newest().step:
+        if owner.done_step() < owner.state.newest().step:
             await owner.history.load()
 
     async def _find(self) -> Placement | None:
@@ -137,15 +137,15 @@ class Placing:
 
     def _wait(self, reason: str) -> None:
         owner = self._owner
-        if owner.reason != reason or self._waited_after != owner.fold.instance:
+        if owner.reason != reason or self._waited_after != owner.state.instance:
             owner.emit(events.Waiting(reason=reason))
-        self._waited_after = owner.fold.instance
+        self._waited_after = owner.state.instance
         owner.become(Phase.WAITING)
         owner.reason = reason
         owner.moves.refuse(reason)
         owner.contributors.end()
         if owner.checkpoints.wanted:
-            owner.suspend(owner.fold.newest().step, events.REQUESTED)
+            owner.suspend(owner.state.newest().step, events.REQUESTED)
             return
         owner.hosting.release()
 
@@ -153,7 +153,7 @@ class Placing:
         """The current placement problem. ``last_resort``: including PNodes on probation. ``together``: including both of a pair that could
         not reach each other."""
         owner = self._owner
-        classes = [s.numeric_class for s in owner.fold.placement.values()]
+        classes = [s.numeric_class for s in owner.state.placement.values()]
 
         def free_bytes(peer: PeerId, node: Node) -> int:
             room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
@@ -169,7 +169,7 @@ class Placing:
             without=owner.audits.wrong,
         )
         prefer = max(sorted(set(classes)), key=classes.count, default="")
-        problem = replace(problem, prefer_class=prefer, current=owner.fold.spots())
+        problem = replace(problem, prefer_class=prefer, current=owner.state.spots())
         if owner.recipe.gradient_bits:
             nodes = owner.effects.nodes
             busy = {peer for peer, node in nodes.items() if node.updates not in (None, owner.id)} | self._updating
@@ -213,25 +213,25 @@ class Placing:
             for peer in peers
             for offered in [nodes[peer].capabilities]
         }
-        before, failures = owner.fold.placement, owner.failures.known()
+        before, failures = owner.state.placement, owner.failures.known()
         chosen = await owner.effects.flows.run(owner.marks.choose_base()) if base is None else base
 
         def body(index: LogIndex) -> dict[str, Any]:
             spots = {v: spot[peer] for v, peer in answer.spots.items()}
-            state = placed(owner.fold, index=index, placement=spots, window=answer.window, base=chosen)
+            state = placed(owner.state, index=index, placement=spots, window=answer.window, base=chosen)
             twins = {host: spot[twin] for host, twin in answer.twins.items()}
             state = replace(state, failures=failures, keepers=owner.marks.logged(chosen), twins=twins)
             state = replace(state, contributed=answer.contributed)
             return {"folded": state.to_json(), "why": answer.reasons}
 
-        if owner.fold.last - owner.fold.epoch >= owner.effects.limits.acquire_every:
+        if owner.state.last - owner.state.epoch >= owner.effects.limits.acquire_every:
             # Do this only here, where tickets follow, because hosts ignore commands of another epoch than their tickets'.
             owner.effects.flows.start(owner.log.acquire())
         if self.next_kind is Kind.MOVE and chosen.step < owner.done_step():
             self.next_kind = Kind.ROLLBACK  # The PNodes that kept the newest state were lost meanwhile.
         await owner.effects.flows.run(self._write(body, before, answer))
         gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in owner.everybody().items())
-        if gone or (owner.fold.on_pnodes() and owner.marks.gone()):
+        if gone or (owner.state.on_pnodes() and owner.marks.gone()):
             self.place()  # It was lost while the entry was being written, before it was registered as a host or keeper.
         else:
             self._ticket()
@@ -243,7 +243,7 @@ class Placing:
         owner.failures.logged()
         self.next_kind = Kind.ROLLBACK
         owner.recovery.reached("logged")
-        found = _events(index, before, owner.fold, answer)
+        found = _events(index, before, owner.state, answer)
         owner.placed = found[-1]
         for event in found:
             owner.emit(event)
@@ -253,9 +253,9 @@ class Placing:
     def _ticket(self) -> None:
         """End the previous placement. Results of its instances are ignored from here on."""
         owner = self._owner
-        first = not owner.done_step() and owner.fold.instance <= 2
+        first = not owner.done_step() and owner.state.instance <= 2
         owner.become(Phase.STARTING if first else Phase.RECOVERING)
-        base = owner.fold.base
+        base = owner.state.base
         owner.twins.begin(base.step)
         self.begin(base.step)
         owner.hosting.ticket(owner.everybody())
@@ -274,18 +274,20 @@ class Placing:
         owner.begin_steps(base_step)
         owner.contributors.begin()
         owner.updaters.begin()
-        owner.effects.nodes.reserve(owner.id, self.needs(), updates=owner.fold.contributed)
+        owner.effects.nodes.reserve(owner.id, self.needs(), updates=owner.state.contributed)
         owner.hosting.begin()
 
     def needs(self) -> dict[PeerId, int]:
         """Bytes that the logged placement needs on each PNode."""
-        owner, fold = self._owner, self._owner.fold
-        twins = {host: spot.peer for host, spot in fold.twins.items()}
-        return bytes_needed(owner.network, owner.recipe, fold.window, fold.spots(), twins, contributed=fold.contributed)
+        owner, state = self._owner, self._owner.state
+        twins = {host: spot.peer for host, spot in state.twins.items()}
+        return bytes_needed(
+            owner.network, owner.recipe, state.window, state.spots(), twins, contributed=state.contributed
+        )
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
         owner, effects = self._owner, self._owner.effects
-        if answer.instance != owner.fold.instance or peer not in owner.hosting.unticketed or not owner.active:
+        if answer.instance != owner.state.instance or peer not in owner.hosting.unticketed or not owner.active:
             return
         if answer.accepted:
             owner.hosting.unticketed.discard(peer)
@@ -299,11 +301,11 @@ class Placing:
         # After another refusal, nothing may be reserved there any more.
         needed = self.needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
-        if owner.fold.contributed and not answer.missing_bytes:
+        if owner.state.contributed and not answer.missing_bytes:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-        for_memory = bool(answer.missing_bytes) or owner.fold.contributed
+        for_memory = bool(answer.missing_bytes) or owner.state.contributed
         effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
 
@@ -343,33 +345,33 @@ class Placing:
         owner.become(Phase.RUNNING)
         owner.reason, self._backoff_s = "", 0.0
         owner.recovery.reached("ticketed")
-        owner.moves.began(owner.fold.base.step)
+        owner.moves.began(owner.state.base.step)
         owner.finish_if_done()  # The base may already be the last step.
         owner.go_on()
 
 
 def _events(
-    index: LogIndex, before: Mapping[VNodeId, Spot], fold: Fold, answer: Placement
+    index: LogIndex, before: Mapping[VNodeId, Spot], state: SessionState, answer: Placement
 ) -> tuple[*tuple[events.VNodeMoved | events.ExactnessLost, ...], events.Placed]:
     """Events for log entry ``index``: what moved, and where everything is now."""
     found: list[events.VNodeMoved | events.ExactnessLost] = [
         events.VNodeMoved(vnode=v, source=before[v].peer, target=spot.peer, index=index, why=answer.why[v])
-        for v, spot in fold.placement.items()
+        for v, spot in state.placement.items()
         if v in before and before[v].peer != spot.peer
     ]
     old = sorted({s.numeric_class for s in before.values()})
-    new = sorted({s.numeric_class for s in fold.placement.values()})
+    new = sorted({s.numeric_class for s in state.placement.values()})
     if (old and old != new) or (not old and len(new) > 1):
         found.append(events.ExactnessLost(index=index, old=",".join(old), new=",".join(new)))
     return (
         *found,
         events.Placed(
             index=index,
-            base_step=fold.base.step,
-            window=fold.window,
-            vnodes={v: s.peer for v, s in fold.placement.items()},
+            base_step=state.base.step,
+            window=state.window,
+            vnodes={v: s.peer for v, s in state.placement.items()},
             why=dict(answer.why.items()),
             numeric_class=",".join(new),
-            twins={host: spot.peer for host, spot in fold.twins.items()},
+            twins={host: spot.peer for host, spot in state.twins.items()},
         ),
     )

@@ -72,7 +72,9 @@ class Reports:
         owner = self._owner
         owner.effects.send(
             peer,
-            m.StepClose(session=owner.id, epoch=owner.epoch, instance=owner.fold.instance, step=step, grad_scale=scale),
+            m.StepClose(
+                session=owner.id, epoch=owner.epoch, instance=owner.state.instance, step=step, grad_scale=scale
+            ),
         )
 
     def repeat_to(self, peer: PeerId) -> None:
@@ -86,7 +88,7 @@ class Reports:
         owner.effects.emit(
             "states_loaded",
             owner.id,
-            {"vnodes": list(message.vnodes), "local": message.local, "base_step": owner.fold.base.step},
+            {"vnodes": list(message.vnodes), "local": message.local, "base_step": owner.state.base.step},
         )
         owner.hosting.unloaded.discard(peer)
         if not owner.hosting.unloaded:

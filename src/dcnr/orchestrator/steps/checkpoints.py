@@ -86,16 +86,16 @@ class Checkpoints(Snapshots[Checkpoint]):
         every, last = self._training.recipe.checkpoint_every, self._training.recipe.steps
         if not every or not self._pace.due(self._effects.now):
             return False
-        return min(every - step % every, last - step) >= step - self._log.fold.newest().step
+        return min(every - step % every, last - step) >= step - self._log.state.newest().step
 
     def newest_due(self) -> int:
         """Step of the newest commit of the recipe, which decides about evaluations."""
-        newest, every = self._log.fold.newest().step, self._training.recipe.checkpoint_every
+        newest, every = self._log.state.newest().step, self._training.recipe.checkpoint_every
         return newest - newest % every if every else newest
 
     def fell_back(self) -> None:
         """Called when steps are computed again from a base. The more often it is a commit, the more commits are made."""
-        if not self._log.fold.on_pnodes():
+        if not self._log.state.on_pnodes():
             self._pace.lost()
 
     def _gate(self, step: int) -> bool:
@@ -162,7 +162,7 @@ class Checkpoints(Snapshots[Checkpoint]):
     def adopt(self, answers: Mapping[PeerId, m.Adopted], snapshot_at: int, opened_step: int) -> None:
         """Take over the snapshot of a previous owner. ``snapshot_at``: the step that all hosts plan. Up to ``opened_step`` all
         have acknowledged it. A later one is given up, because that step may not be due for this owner."""
-        newest = self._log.fold.newest().step
+        newest = self._log.state.newest().step
         self._gated = max(opened_step, newest)
         if newest < snapshot_at <= opened_step:
             # The hosts need a token that this orchestrator's data service accepts.
@@ -226,12 +226,12 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._send_abandoned(peer, checkpoint.step)
         if last:
             # The last state must be stored, so request it again; the hosts do not change it any more.
-            instance, limits = self._log.fold.instance, self._effects.limits
+            instance, limits = self._log.state.instance, self._effects.limits
             self._pause_s = min(max(limits.resend_after_s, 2 * self._pause_s), limits.checkpoint_retry_most_s)
             self._again_at = Instant(self._effects.now + self._pause_s)
 
             def again() -> None:
-                if self._log.fold.instance == instance:
+                if self._log.state.instance == instance:
                     self._keep_last()
 
             self._effects.after(self._pause_s, again)
@@ -243,14 +243,14 @@ class Checkpoints(Snapshots[Checkpoint]):
         steps = self._training.steps
         done = steps is not None and steps.done_step == last
         idle = self._current is None and not self.busy and self._effects.now >= self._again_at
-        if self._training.running and done and idle and self._log.fold.newest().step != last:
+        if self._training.running and done and idle and self._log.state.newest().step != last:
             self._begin(Checkpoint(step=last, waiting=set(self._training.hosts())))
 
     def stored(self, peer: PeerId, message: m.Stored) -> None:
         """An object is in the store. Hosts repeat this message until it is answered."""
         if not self._is_current(message):
             return
-        committed = any(c.step == message.step for c in self._log.fold.commits)
+        committed = any(c.step == message.step for c in self._log.state.commits)
         if not committed and self._current is not None and self._current.step == message.step:
             self._add(self._current, message)
         elif committed or self._training.running:
@@ -258,12 +258,12 @@ class Checkpoints(Snapshots[Checkpoint]):
 
     def _send_outcome(self, peer: PeerId, step: int) -> None:
         """Tell a host what has become of an older snapshot."""
-        fold = self._log.fold
-        manifest = next((c.manifest for c in fold.commits if c.step == step), None)
+        state = self._log.state
+        manifest = next((c.manifest for c in state.commits if c.step == step), None)
         if manifest is None:
             self._send_abandoned(peer, step)
         else:
-            self._effects.send(peer, m.Committed(session=self._id, epoch=fold.epoch, step=step, manifest=manifest))
+            self._effects.send(peer, m.Committed(session=self._id, epoch=state.epoch, step=step, manifest=manifest))
 
     # --- the commit -----------------------------------------------------------------------------------------
 
@@ -292,9 +292,9 @@ class Checkpoints(Snapshots[Checkpoint]):
         if self._current is checkpoint:
             self._pace.saved(self._effects.now, self._effects.now - checkpoint.done_at)
             self._current = None
-        fold = self._log.fold
+        state = self._log.state
         # A second updater keeps its base and the losses until there is a newer commit.
-        for peer in sorted({*self._training.hosts(), *(s.peer for s in fold.twins.values() if fold.contributed)}):
+        for peer in sorted({*self._training.hosts(), *(s.peer for s in state.twins.values() if state.contributed)}):
             self._send_outcome(peer, base.step)
         size_bytes = sum(checkpoint.states[v].size_bytes for v in self._vnodes)
         self._training.emit(

@@ -79,7 +79,7 @@ class Commits:
     async def load(self) -> None:
         """Read the manifests of all commits, the newest first, and that of the initial weights. A commit without a manifest is
         invalid."""
-        while unread := [c for c in self._log.fold.commits if c.manifest and c.manifest not in self.manifests]:
+        while unread := [c for c in self._log.state.commits if c.manifest and c.manifest not in self.manifests]:
             step, sha256 = unread[-1].step, unread[-1].manifest
             assert sha256 is not None
             data = await self._effects.read(manifest_key(self._id, sha256))
@@ -99,8 +99,8 @@ class Commits:
 
     async def load_base(self) -> None:
         """The same, with the manifest of a base that is not a commit. If that one is invalid, it stays unknown."""
-        base = self._log.fold.base
-        if base.manifest is not None and base.manifest not in self.manifests and self._log.fold.on_pnodes():
+        base = self._log.state.base
+        if base.manifest is not None and base.manifest not in self.manifests and self._log.state.on_pnodes():
             try:
                 manifest = await self._read(base.manifest)
                 # The others have the states of an older placement's commit, or none if they follow from the seed.
@@ -123,21 +123,21 @@ class Commits:
 
     def known(self) -> list[RestorePoint]:
         """The initial state and all commits, as far as their manifests are known."""
-        commits = [commit for commit in self._log.fold.commits if commit.manifest in self.manifests]
+        commits = [commit for commit in self._log.state.commits if commit.manifest in self.manifests]
         return [RestorePoint(step=base.step, states=self.states(base.manifest)) for base in (Base(), *commits)]
 
     async def load_losses(self) -> None:
         """Read losses and clipping factors of all steps up to the newest commit or base, from its manifest to the first."""
         found: list[Manifest] = []
-        sha256 = self._log.fold.furthest().manifest
+        sha256 = self._log.state.furthest().manifest
         while sha256 is not None:
             try:
                 found.append(self.manifests.get(sha256) or await self._read(sha256))
                 sha256 = found[-1].previous
             except ProtocolError:
                 # Losses are not needed to continue, so a gap must not stop a session.
-                newest = self._log.fold.newest().manifest
-                sha256 = newest if sha256 == self._log.fold.base.manifest != newest else None
+                newest = self._log.state.newest().manifest
+                sha256 = newest if sha256 == self._log.state.base.manifest != newest else None
         for manifest in reversed(found):
             self.losses.update(manifest.losses)
             self.scales.update(manifest.scales)
@@ -152,11 +152,11 @@ class Commits:
 
     def has_losses(self, step: int) -> bool:
         """Whether the losses since the newest commit are known up to ``step``."""
-        return all(s in self.losses for s in range(self._log.fold.newest().step + 1, step + 1))
+        return all(s in self.losses for s in range(self._log.state.newest().step + 1, step + 1))
 
     async def write(self, step: int, states: Mapping[VNodeId, StoredState]) -> Base:
         """Store a manifest that describes the state after ``step`` as the successor of the newest commit."""
-        previous = self._log.fold.newest()
+        previous = self._log.state.newest()
         steps = range(previous.step + 1, step + 1)
         manifest = Manifest(
             step=step,
@@ -176,7 +176,7 @@ class Commits:
     async def check(self, base: Base) -> None:
         """Read a base back. A damaged one is not used as a base any more."""
         damage = await self._damage(base)
-        if damage and self._active() and any(c.step == base.step for c in self._log.fold.commits):
+        if damage and self._active() and any(c.step == base.step for c in self._log.state.commits):
             await self._invalidate(base.step, damage)
 
     async def verify(self, base: Base) -> None:
@@ -196,7 +196,7 @@ class Commits:
 
     async def withdraw(self, after: int, reason: str) -> None:
         """Never use anything again that was computed after this step. It is one entry, because this orchestrator may die."""
-        wrong = [commit.step for commit in self._log.fold.commits if commit.step > after]
+        wrong = [commit.step for commit in self._log.state.commits if commit.step > after]
         for step in wrong:
             self._emit(events.CheckpointDamaged(step=step, reason=reason))
             self._verified.discard(step)
@@ -206,9 +206,11 @@ class Commits:
 
     async def _invalidate(self, step: int, reason: str) -> None:
         """Mark a commit as damaged, so that it is never used as a base again."""
-        if self._log.fold.owner != self._effects.author:
+        if self._log.state.owner != self._effects.author:
             # Only the session's owner may log this; others just do not use the commit.
-            self._log.fold = replace(self._log.fold, commits=tuple(c for c in self._log.fold.commits if c.step != step))
+            self._log.state = replace(
+                self._log.state, commits=tuple(c for c in self._log.state.commits if c.step != step)
+            )
             return
         self._emit(events.CheckpointDamaged(step=step, reason=reason))
         self._verified.discard(step)
@@ -223,7 +225,7 @@ class Commits:
 
     def _unneeded(self) -> Base | None:
         """The oldest commit that nobody holds, if it may be dropped."""
-        commits, kept = self._log.fold.commits, self._effects.limits.commits_kept
+        commits, kept = self._log.state.commits, self._effects.limits.commits_kept
         verified = [c.step for c in commits if c.step in self._verified]
         oldest = next((commit for commit in commits if commit.step not in (*self.held, self.mirrored)), None)
         if oldest is None or len(verified) <= kept or oldest.step >= verified[-kept] or self.in_use(oldest.step):
@@ -240,7 +242,7 @@ class Commits:
         gone = self.manifests.get(commit.manifest)
         if gone is not None:
             self._garbage |= {object_key(self._id, s.sha256) for s in gone.states.values()}
-            if commit != self._log.fold.base:
+            if commit != self._log.state.base:
                 del self.manifests[commit.manifest]
         delete = tuple(sorted(self._garbage - kept))
         self._garbage &= kept
@@ -249,8 +251,8 @@ class Commits:
 
     def _named(self) -> set[str]:
         """Objects that are used by a valid commit, the base or the initial weights."""
-        fold = self._log.fold
-        named = [self.manifests.get(c.manifest) for c in (*fold.commits, fold.base) if c.manifest is not None]
+        state = self._log.state
+        named = [self.manifests.get(c.manifest) for c in (*state.commits, state.base) if c.manifest is not None]
         return {
             object_key(self._id, s.sha256) for found in (*named, self.initial) if found for s in found.states.values()
         }
@@ -258,8 +260,8 @@ class Commits:
     async def collect(self, *, delete: bool) -> tuple[str, ...] | str:
         """Find, and with ``delete`` remove, objects that abandoned snapshots have left: their keys, or the reason of a refusal."""
         await self.load()
-        base = self._log.fold.base
-        unknown = {c.manifest for c in (*self._log.fold.commits, base) if c.manifest} - self.manifests.keys()
+        base = self._log.state.base
+        unknown = {c.manifest for c in (*self._log.state.commits, base) if c.manifest} - self.manifests.keys()
         if self._init is not None and self.initial is None:
             return "the manifest of the session's initial weights cannot be read"
         if unknown and (

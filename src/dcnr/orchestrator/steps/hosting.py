@@ -71,18 +71,18 @@ class Hosting:
 
     def begin(self) -> None:
         """A placement is in the log. Its hosts may have their tickets already, from a previous owner."""
-        placement = self._log.fold.placement
+        placement = self._log.state.placement
         self.unticketed, self.unwithdrawn, self.replaced = set(), set(), set()
         self._holding |= self._updaters()
         self.unloaded = {spot.peer for vnode, spot in placement.items() if vnode in self._commits.stateful}
         self._with_snapshots |= {spot.peer for spot in placement.values()}
-        if self._log.fold.contributed:
+        if self._log.state.contributed:
             self.unloaded |= self._updaters()
             self._with_snapshots |= self._updaters()
 
     def _updaters(self) -> set[PeerId]:
-        fold = self._log.fold
-        return {spot.peer for spot in (*fold.placement.values(), *fold.twins.values())}
+        state = self._log.state
+        return {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
 
     def ticket(self, hosts: Collection[PeerId]) -> None:
         """Send tickets to the hosts of a new placement, and withdraw the session from the others."""
@@ -107,35 +107,35 @@ class Hosting:
             self._send_ticket(peer)
 
     def _send_ticket(self, peer: PeerId) -> None:
-        fold, states = self._log.fold, self.base().states
+        state, states = self._log.state, self.base().states
         token = self._marks.token
         held = {v: ((holder,), token) for v, holder in self._holders.items()}
         self._effects.send(
-            peer, tickets(self._effects, self._id, self._record(), self._written, fold, peer, states, held, token)
+            peer, tickets(self._effects, self._id, self._record(), self._written, state, peer, states, held, token)
         )
 
     def base(self) -> RestorePoint:
         """The state from which the placement starts, or the newest commit if the manifest of that state is lost."""
-        base, commits, mark = self._log.fold.base, self._commits, self._marks.newest
+        base, commits, mark = self._log.state.base, self._commits, self._marks.newest
         if base.manifest is not None and base.manifest not in commits.manifests:
-            return RestorePoint(step=self._log.fold.newest().step, states={})
+            return RestorePoint(step=self._log.state.newest().step, states={})
         keepers = mark.keepers if mark is not None and self._holders else {}
         return RestorePoint(step=base.step, states=commits.states(base.manifest), keepers=keepers)
 
     def withdraw(self, peer: PeerId, *, forget: bool = False) -> None:
         """``forget``: delete the session's data as well."""
-        fold = self._log.fold
+        state = self._log.state
         # A previous owner may have replaced an updater.
-        replaced = peer not in self._updaters() if fold.contributed else peer in self.replaced
+        replaced = peer not in self._updaters() if state.contributed else peer in self.replaced
         current = self._active() and not self.released and not replaced
         self._effects.send(
             peer,
             m.Withdraw(
                 session=self._id,
-                epoch=fold.epoch,
-                before=fold.instance if current else Instance(fold.last + 1),
+                epoch=state.epoch,
+                before=state.instance if current else Instance(state.last + 1),
                 forget_snapshots=forget,
-                authority=fold.authority,
+                authority=state.authority,
             ),
         )
 
@@ -152,14 +152,14 @@ class Hosting:
 
     def withdrawn(self, peer: PeerId, message: m.Withdrawn) -> bool:
         """Returns whether it answers the newest message, and not one from before its newest tickets."""
-        fold = self._log.fold
-        if message.epoch != fold.epoch or message.before < fold.instance:
+        state = self._log.state
+        if message.epoch != state.epoch or message.before < state.instance:
             return False
         active = self._active()
         if not active:
             self._with_snapshots.discard(peer)
         self.unwithdrawn.discard(peer)
-        if not active or peer not in (self._updaters() if fold.contributed else fold.spots().values()):
+        if not active or peer not in (self._updaters() if state.contributed else state.spots().values()):
             self._holding.discard(peer)
         return True
 

@@ -95,7 +95,7 @@ class Marks(Snapshots[Mark]):
     def base(self) -> RestorePoint | None:
         """The newest complete mark, if it is newer than the newest commit and each of its states has a keeper."""
         mark = self.newest
-        if mark is None or mark.step <= self._log.fold.newest().step:
+        if mark is None or mark.step <= self._log.state.newest().step:
             return None
         return mark if all(self._keepers(mark, v) for v in mark.keepers) else None
 
@@ -119,15 +119,15 @@ class Marks(Snapshots[Mark]):
         """The newest step whose states are all available: that of the newest commit or of a mark, whose manifest is then
         stored."""
         while (mark := self.base()) is not None:
-            previous = self._log.fold.newest()
+            previous = self._log.state.newest()
             states = {v: state for v, state in self._states(mark).items() if state is not None}
             base = await self._commits.write(mark.step, states)
             while self._log.appending:  # That entry comes first, and may invalidate the commit.
                 await self._log.outcome()
-            if self._log.fold.newest() == previous:
+            if self._log.state.newest() == previous:
                 return base
             # The manifest refers to a commit that is not the newest one any more.
-        return self._log.fold.newest()
+        return self._log.state.newest()
 
     def _keepers(self, mark: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
         """Those that are here, with their current addresses."""
@@ -139,17 +139,17 @@ class Marks(Snapshots[Mark]):
 
     def _states(self, mark: RestorePoint | Mark) -> dict[VNodeId, StoredState | None]:
         """Those that never change are those of the newest commit."""
-        return self._commits.states(self._log.fold.newest().manifest) | {v: mark.states[v] for v in mark.keepers}
+        return self._commits.states(self._log.state.newest().manifest) | {v: mark.states[v] for v in mark.keepers}
 
     def holders(self) -> dict[VNodeId, m.Neighbour]:
         """Choose the keepers from which hosts read the base, if it is the newest mark, and send them this owner's token.
         Tickets must follow."""
-        mark, fold = self.newest, self._log.fold
-        if mark is None or mark.step != fold.base.step or not fold.on_pnodes():
+        mark, state = self.newest, self._log.state
+        if mark is None or mark.step != state.base.step or not state.on_pnodes():
             return {}
         found = {}
         for vnode in mark.keepers:
-            host = fold.placement[vnode].peer
+            host = state.placement[vnode].peer
             keepers = self._keepers(mark, vnode) or list(mark.keepers[vnode])
             # A leaving PNode may end at any moment, and one that did not answer may have ended.
             keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
@@ -170,7 +170,7 @@ class Marks(Snapshots[Mark]):
     def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
         """The keepers to log with a placement whose base is the newest mark; empty for another base."""
         mark = self.newest
-        if mark is None or base.manifest is None or base.step != mark.step or base == self._log.fold.newest():
+        if mark is None or base.manifest is None or base.step != mark.step or base == self._log.state.newest():
             return {}
         return {
             v: tuple(Keeper(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
@@ -179,23 +179,23 @@ class Marks(Snapshots[Mark]):
 
     def recall(self) -> None:
         """Use the logged keepers, if the base is a mark of a previous owner and nothing newer exists."""
-        fold = self._log.fold
-        if fold.since not in PLACING:
+        state = self._log.state
+        if state.since not in PLACING:
             return
-        manifest = None if fold.base.manifest is None else self._commits.manifests.get(fold.base.manifest)
-        if manifest is None or not fold.on_pnodes() or not fold.keepers.keys() <= manifest.states.keys():
+        manifest = None if state.base.manifest is None else self._commits.manifests.get(state.base.manifest)
+        if manifest is None or not state.on_pnodes() or not state.keepers.keys() <= manifest.states.keys():
             return
         keepers = {
             v: tuple(m.Neighbour(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
-            for v, keepers in fold.keepers.items()
+            for v, keepers in state.keepers.items()
         }
-        self.newest = RestorePoint(step=fold.base.step, states=manifest.states, keepers=keepers)
+        self.newest = RestorePoint(step=state.base.step, states=manifest.states, keepers=keepers)
 
     def _overtaken(self, step: int) -> None:
         """Drop marks that are older than a commit. Hosts delete their states, even if the commit turns out to be damaged."""
         if self.newest is not None and self.newest.step <= step:
             self.newest = None
-        manifest = self._log.fold.newest().manifest
+        manifest = self._log.state.newest().manifest
         if manifest is not None:
             self.on_kept(RestorePoint(step=step, states=self._commits.manifests[manifest].states))
 
@@ -229,7 +229,7 @@ class Marks(Snapshots[Mark]):
     def let_go(self) -> None:
         """Called when the session has ended: release all keepers."""
         for peer in sorted(self.guards):
-            self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.fold.epoch, step=0))
+            self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.state.epoch, step=0))
 
     def lost(self) -> None:
         """Record the loss of a host. The more losses, the more often marks are taken."""
@@ -251,7 +251,7 @@ class Marks(Snapshots[Mark]):
         stored = self._checkpoints.step_in_flight == step
         # A move does not wait for the next commit, which may begin much later if the store is slow.
         if not (stored or self.wanted) and (
-            self._log.fold.two_updaters
+            self._log.state.two_updaters
             or self._checkpoints.due(step)
             or not self._pace.due(self._effects.now, urgent=self.urgent(step))
         ):
@@ -265,7 +265,7 @@ class Marks(Snapshots[Mark]):
         """Open nothing beyond ``step`` until the move, for a limited time."""
         self._hold = step
         # A step with contributors can take longer than a session may stop.
-        self._untimed = self._log.fold.contributed
+        self._untimed = self._log.state.contributed
         if not self._untimed:
             self._limit_stop(step)
 
@@ -277,10 +277,10 @@ class Marks(Snapshots[Mark]):
         super().step_done()
 
     def _limit_stop(self, step: int) -> None:
-        instance = self._log.fold.instance
+        instance = self._log.state.instance
 
         def give_up_move() -> None:
-            if self._hold == step and self._log.fold.instance == instance and self._training.running:
+            if self._hold == step and self._log.state.instance == instance and self._training.running:
                 self._effects.emit("move_given_up", self._id, {"step": step})
                 self.release()
                 self._training.go_on()
@@ -291,7 +291,7 @@ class Marks(Snapshots[Mark]):
 
     def _take(self, step: int) -> bool:
         """Start a mark. False if no other PNode can keep it."""
-        hosts, nodes, spots = self._training.hosts(), self._effects.nodes, self._log.fold.placement
+        hosts, nodes, spots = self._training.hosts(), self._effects.nodes, self._log.state.placement
         if any(nodes.usable(peer) is None for peer in hosts):
             return False
         guards = {}
@@ -349,9 +349,9 @@ class Marks(Snapshots[Mark]):
     def admit(self, peer: PeerId) -> None:
         """Let others read what this PNode keeps of the session."""
         self.guards.add(peer)
-        fold = self._log.fold
+        state = self._log.state
         self._effects.send(
-            peer, m.Guard(session=self._id, epoch=fold.epoch, token=self.token, authority=fold.authority)
+            peer, m.Guard(session=self._id, epoch=state.epoch, token=self.token, authority=state.authority)
         )
 
     def _destination(self, peer: PeerId, snapshot: Mark) -> tuple[str, tuple[m.Neighbour, ...]]:
@@ -428,5 +428,5 @@ class Marks(Snapshots[Mark]):
         } | set(self.needed(peer))
         self._effects.send(
             peer,
-            m.Marked(session=self._id, epoch=self._log.fold.epoch, step=mark.step, keep=tuple(sorted(kept))),
+            m.Marked(session=self._id, epoch=self._log.state.epoch, step=mark.step, keep=tuple(sorted(kept))),
         )

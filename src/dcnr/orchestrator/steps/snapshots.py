@@ -116,14 +116,14 @@ class Snapshots(ABC, Generic[S]):
 
     def _is_taken(self, step: int) -> bool:
         """Whether a step's snapshot is in progress or committed."""
-        return step in (self.step_in_flight, self._log.fold.newest().step)
+        return step in (self.step_in_flight, self._log.state.newest().step)
 
     def held(self) -> bool:
         """Whether the state requested by :attr:`wanted` is complete, and nothing beyond it was opened."""
         return self.wanted and self._hold > 0 and self._is_complete(self._hold)
 
     def _is_complete(self, step: int) -> bool:
-        return self._log.fold.newest().step == step
+        return self._log.state.newest().step == step
 
     # --- the snapshot in progress ---------------------------------------------------------------------------
 
@@ -134,7 +134,7 @@ class Snapshots(ABC, Generic[S]):
 
     def _request(self, peer: PeerId, snapshot: S) -> None:
         token, guard = self._destination(peer, snapshot)
-        epoch = self._log.fold.epoch
+        epoch = self._log.state.epoch
         self._effects.send(
             peer, m.SnapshotAt(session=self._id, epoch=epoch, step=snapshot.step, token=token, guard=guard)
         )
@@ -151,7 +151,7 @@ class Snapshots(ABC, Generic[S]):
     def answered(self, peer: PeerId, answer: m.SnapshotAnswer) -> bool:
         """Handle a host's answer. Returns whether it is about the snapshot in progress."""
         current = self._current
-        if current is None or current.step != answer.step or answer.epoch != self._log.fold.epoch:
+        if current is None or current.step != answer.step or answer.epoch != self._log.state.epoch:
             return False
         if answer.accepted:
             current.waiting.discard(peer)
@@ -163,7 +163,7 @@ class Snapshots(ABC, Generic[S]):
     def failed(self, peer: PeerId, message: m.SnapshotFailed) -> bool:
         """A host could not store a state. Returns whether that belongs to the snapshot in progress."""
         current = self._current
-        if current is None or current.step != message.step or message.instance != self._log.fold.instance:
+        if current is None or current.step != message.step or message.instance != self._log.state.instance:
             return False
         self._failed(peer, message.reason)
         return True
@@ -176,11 +176,11 @@ class Snapshots(ABC, Generic[S]):
         """Give up the snapshot in progress, and continue the session."""
 
     def _send_abandoned(self, peer: PeerId, step: int) -> None:
-        self._effects.send(peer, m.Abandoned(session=self._id, epoch=self._log.fold.epoch, step=step))
+        self._effects.send(peer, m.Abandoned(session=self._id, epoch=self._log.state.epoch, step=step))
 
     def _is_current(self, message: m.Stored) -> bool:
         """Whether a state is of the current placement."""
-        return message.instance == self._log.fold.instance and self._training.active
+        return message.instance == self._log.state.instance and self._training.active
 
     def _add(self, snapshot: S, message: m.Stored) -> None:
         """A state is stored."""

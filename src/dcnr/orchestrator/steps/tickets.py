@@ -11,7 +11,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState
-from dcnr.session.log import Fold
+from dcnr.session.log import SessionState
 from dcnr.session.record import Record
 
 
@@ -20,19 +20,19 @@ def tickets(
     id: SessionId,
     record: Record,
     written: Network,
-    fold: Fold,
+    state: SessionState,
     peer: PeerId,
     states: Mapping[VNodeId, StoredState | None],
     held: Mapping[VNodeId, tuple[tuple[m.Neighbour, ...], str]],
     shelf_token: str = "",
 ) -> m.Tickets:
-    """Make the ticket of ``peer``, a host or a twin, for the placement in ``fold``. ``states``: the object of every VNode with parameters; ``None`` =
+    """Make the ticket of ``peer``, a host or a twin, for the placement in ``state``. ``states``: the object of every VNode with parameters; ``None`` =
     it is initialised from the seed. ``held``: PNodes that keep states which are not in the store, in the order in which they are asked, and
     their token. ``shelf_token``: for what contributors and updaters send each other."""
-    token, mirrored = effects.token(f"objects/{id}/read"), {} if fold.contributed else fold.twins
-    of = next((host for host, twin in fold.twins.items() if twin.peer == peer), peer)
-    spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in fold.placement.items()}
-    everybody = {spot.peer for spot in (*spots.values(), *fold.placement.values(), *fold.twins.values())}
+    token, mirrored = effects.token(f"objects/{id}/read"), {} if state.contributed else state.twins
+    of = next((host for host, twin in state.twins.items() if twin.peer == peer), peer)
+    spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in state.placement.items()}
+    everybody = {spot.peer for spot in (*spots.values(), *state.placement.values(), *state.twins.values())}
     refs = [
         m.StateRef(
             vnode=v,
@@ -47,24 +47,24 @@ def tickets(
     ]
     return m.Tickets(
         session=id,
-        epoch=fold.epoch,
+        epoch=state.epoch,
         owner=effects.author.peer,
-        instance=fold.instance,
+        instance=state.instance,
         network=record.network,
         definition=canonical_json(written.definition),
         record=record.to_bytes(),
         placement=tuple(m.Location(vnode=v, peer=s.peer, worker=s.worker) for v, s in spots.items()),
         neighbours=tuple(effects.nodes.neighbour(p) for p in sorted(everybody)),
-        window=fold.window,
-        base_step=fold.base.step,
+        window=state.window,
+        base_step=state.base.step,
         states=tuple(refs),
         rows=record.recipe.rows,
-        authority=fold.authority,
-        receipts=effects.community is not None and not fold.contributed,
+        authority=state.authority,
+        receipts=effects.community is not None and not state.contributed,
         twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in mirrored.items() if host != of),
         held_back=of != peer and of in mirrored,
         batched=not mirrored,
-        contributed=fold.contributed,
-        shelf_token=shelf_token if fold.contributed else "",
+        contributed=state.contributed,
+        shelf_token=shelf_token if state.contributed else "",
         model_name=effects.model_name(record),
     )

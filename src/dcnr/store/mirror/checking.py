@@ -137,7 +137,7 @@ class _Walk:
             if (data := await self._entry(log)) is None:
                 return  # It is unknown which checkpoints are needed.
             manifests.append(log.take(data))
-        if log.fold.state == "deleted" or not (last or record_key(id) in keys):
+        if log.state.state == "deleted" or not (last or record_key(id) in keys):
             return
         data = await self._object(record_key(id))
         init = None if data is None else Record.from_bytes(data).init
@@ -145,7 +145,7 @@ class _Walk:
         for manifest in dict.fromkeys(commit.manifest for commit in log.valid):
             if manifest is not None:
                 await self._object(manifest_key(id, manifest))
-        for manifest in (None if init is None else init.manifest, *(commit.manifest for commit in log.fold.commits)):
+        for manifest in (None if init is None else init.manifest, *(commit.manifest for commit in log.state.commits)):
             for key in sorted(await self._states(id, manifest)):
                 await self._object(key)
 

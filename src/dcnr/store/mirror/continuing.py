@@ -87,7 +87,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     closing = Entry.from_bytes(data)
     if len(entries) < closing.index - 1:
         raise NotFound(f"{log.next_key} is missing")
-    if log.fold.state == "deleted":
+    if log.state.state == "deleted":
         return f"session {old.id[:12]} was deleted"
     await _checkpoint(store, old.id, new.id, manifests[0])
     for manifest in dict.fromkeys(filter(None, manifests)):
@@ -98,17 +98,17 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     await first(store, record_key(new.id), new.to_bytes())
     continued = Log(new.id)
     continued.take(data)
-    step, name = continued.fold.newest().step, f" ({old.name})" if old.name else ""
+    step, name = continued.state.newest().step, f" ({old.name})" if old.name else ""
     where = f"with its checkpoint of step {step}" if step else "without a checkpoint"
-    ends = ": later steps are computed again" if continued.fold.state in ("new", "running") else ""
-    return f"session {old.id[:12]}{name} is session {new.id[:12]} here, {continued.fold.state}, {where}{ends}"
+    ends = ": later steps are computed again" if continued.state.state in ("new", "running") else ""
+    return f"session {old.id[:12]}{name} is session {new.id[:12]} here, {continued.state.state}, {where}{ends}"
 
 
 async def _commits(store: Store, log: Log, new: SessionId) -> tuple[Base, ...]:
     """Copy the commits that are complete, and return them: those that are not dropped, and enough of the others."""
     found: list[Base] = []
     for commit in reversed(log.valid):
-        wanted = commit in log.fold.commits or len(found) < CHECKPOINTS_KEPT
+        wanted = commit in log.state.commits or len(found) < CHECKPOINTS_KEPT
         older = not found or commit.step < found[0].step
         if wanted and older and await _checkpoint(store, log.session, new, commit.manifest):
             found.insert(0, commit)
@@ -131,11 +131,11 @@ async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sh
 
 def _closing(log: Log, commits: tuple[Base, ...], peer: PeerId) -> Entry:
     """The session belongs to an earlier process of this orchestrator, and is placed anew as after ``Resume``."""
-    state = replace(log.fold, commits=commits, keepers={}, failures=(), authority=(), since=Kind.RESUME.value)
+    state = replace(log.state, commits=commits, keepers={}, failures=(), authority=(), since=Kind.RESUME.value)
     state = replace(state, base=state.newest())
     if state.validation.get("step", 0) > state.base.step:
         state = replace(state, validation={})
-    if state.state == "finished" and state.base != log.fold.newest():
+    if state.state == "finished" and state.base != log.state.newest():
         state = replace(state, state="suspended", reason="its last checkpoint was damaged in the mirror")
     index = LogIndex(state.last + 1)
     return Entry(

@@ -165,7 +165,7 @@ class Copier:
     async def _session(self, id: SessionId, stored: set[str], copied: set[str]) -> None:
         """``stored`` and ``copied``: its keys in the store and in the mirror. Raises :class:`Damaged`."""
         logged = {key for key in stored if key.startswith(log_prefix(id)) or key == record_key(id)}
-        running = id in self._sessions and self._sessions[id].stored.fold.state == "running"
+        running = id in self._sessions and self._sessions[id].stored.state.state == "running"
         if not running and (not logged or logged <= copied <= stored):
             self._sessions.pop(id, None)
             return
@@ -173,21 +173,21 @@ class Copier:
         session.waiting += await session.stored.read(self._store)
         if session.stored.next_key in copied:
             raise Damaged(f"{session.stored.next_key} is missing in the store")
-        if session.stored.fold.state == "deleted":
-            await self._entries(session, session.stored.fold.last)
+        if session.stored.state.state == "deleted":
+            await self._entries(session, session.stored.state.last)
             await self._delete([key for key in copied if not key.startswith(log_prefix(id))])
             return
         await self._copy(record_key(id))
         init = Record.from_bytes(await self._mirror.get(record_key(id))).init
         initial = None if init is None else init.manifest
         await self._checkpoint(id, initial)
-        last = session.stored.fold.last
+        last = session.stored.state.last
         # The newest comes first: a slow mirror may not get the others before they are dropped.
-        lacks = [(commit, await self._commit(id, commit)) for commit in reversed(session.stored.fold.commits)]
+        lacks = [(commit, await self._commit(id, commit)) for commit in reversed(session.stored.state.commits)]
         if any(reason for _, reason in lacks):
             session.waiting += await session.stored.read(self._store)
         for number, (commit, reason) in enumerate(lacks):
-            if reason and commit in session.stored.fold.commits:
+            if reason and commit in session.stored.state.commits:
                 self._problems.append(f"session {id[:12]}: {reason}")
             elif reason and number == 0:
                 self._problems.append(f"session {id[:12]}: a checkpoint was dropped before it was copied")
@@ -228,9 +228,9 @@ class Copier:
 
     async def _entries(self, session: _Session, last: int) -> None:
         """Copy entries up to ``last``, or up to a commit that is neither complete in the mirror nor dropped."""
-        id, now = session.stored.session, session.stored.fold
+        id, now = session.stored.session, session.stored.state
         needed = {} if now.state == "deleted" else {commit.manifest: commit for commit in now.commits}
-        while session.copied.fold.last < last:
+        while session.copied.state.last < last:
             key, data, after = session.copied.next_key, session.waiting[0], session.copied.fork()
             manifest = after.take(data)
             if key not in self.there:
@@ -251,7 +251,7 @@ class Copier:
         """Delete the objects of dropped commits, if newer ones are complete."""
         id = session.stored.session
         unused = {key for key in self.there if key.startswith(objects_prefix(id))}
-        used = (initial, *(c.manifest for log in (session.stored, session.copied) for c in log.fold.commits))
+        used = (initial, *(c.manifest for log in (session.stored, session.copied) for c in log.state.commits))
         for manifest in dict.fromkeys(used):
             if manifest is not None and manifest_key(id, manifest) in self.there:
                 unused -= await self._states(id, manifest)

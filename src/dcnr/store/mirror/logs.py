@@ -7,7 +7,7 @@ import copy
 from dcnr.ids import SessionId, Sha256
 from dcnr.runtime.ports import Store
 from dcnr.session.checkpoint import Manifest
-from dcnr.session.log import PLACING, Base, Entry, Fold, Kind, fold, log_key, manifest_key, object_key
+from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, log_key, manifest_key, object_key
 from dcnr.store.mirror.objects import read
 
 
@@ -16,13 +16,13 @@ class Log:
 
     def __init__(self, session: SessionId) -> None:
         self.session = session
-        self.fold = Fold()
+        self.state = SessionState()
         self.valid: tuple[Base, ...] = ()
-        """All commits that were not invalidated, the oldest first. Unlike those of :attr:`fold`, they may have been dropped."""
+        """All commits that were not invalidated, the oldest first. Unlike those of :attr:`state`, they may have been dropped."""
 
     @property
     def next_key(self) -> str:
-        return log_key(self.session, self.fold.last + 1)
+        return log_key(self.session, self.state.last + 1)
 
     def fork(self) -> Log:
         """A copy, which takes entries by itself."""
@@ -30,15 +30,15 @@ class Log:
 
     def take(self, data: bytes) -> Sha256 | None:
         """Add the next entry. Returns the manifest that it names. Raises :class:`~dcnr.errors.ProtocolError`, and then changes nothing."""
-        entry, before = Entry.from_bytes(data), self.fold
-        self.fold = fold(before, entry)
+        entry, before = Entry.from_bytes(data), self.state
+        self.state = apply_entry(before, entry)
         if entry.kind is Kind.COMMIT:
-            self.valid += self.fold.commits[-1:]
+            self.valid += self.state.commits[-1:]
             return self.valid[-1].manifest
         if entry.kind is Kind.INVALIDATE:
             last = entry.body.get("after", float("inf"))
             self.valid = tuple(c for c in self.valid if c.step <= last and c.step != entry.body.get("step"))
-        return self.fold.base.manifest if entry.kind in PLACING else None
+        return self.state.base.manifest if entry.kind in PLACING else None
 
     async def read(self, store: Store) -> list[bytes]:
         """Add the entries up to the first missing one, and return them. Raises :class:`~dcnr.errors.ProtocolError`."""

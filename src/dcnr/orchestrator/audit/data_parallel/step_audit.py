@@ -107,7 +107,7 @@ class Checks:
         receipt = SumReceipt.open(written.receipt[0], owner.effects.verify)
         valid = {cost.vnode: cost.count for cost in owner.opens.valid_targets(work.step)}
         counts = tuple(valid[cost.node_id] for cost in owner.network.definition.costs)
-        numeric_class = next(iter(owner.fold.placement.values())).numeric_class
+        numeric_class = next(iter(owner.state.placement.values())).numeric_class
         task = owner.id, work.step, self._step.version, numeric_class, written.microbatches, counts
         if (receipt.peer, receipt.task, len(receipt.digests)) != (written.peer, task, work.slices):
             raise ProtocolError("it has signed another sum than it was to compute")

@@ -113,7 +113,7 @@ class Strangers:
 
     def _work(self, peer: PeerId, step: int, microbatches: int, result: str) -> Work:
         owner, flops = self._owner, microbatches * self._flops
-        instance = Instance(owner.fold.instance)
+        instance = Instance(owner.state.instance)
         return Work(peer=peer, session=owner.id, instance=instance, first=step, last=step, flops=flops, result=result)
 
     def _first(self, peer: PeerId) -> int:
@@ -177,10 +177,10 @@ class Strangers:
         """If no commit is left from before their first steps without an audit, the session returns to one before their newest ones."""
         owner = self._owner
         since = min((self._unaudited[peer].since or step for peer in peers if peer in self._unaudited), default=step)
-        commits = [commit.step for commit in owner.fold.commits]
+        commits = [commit.step for commit in owner.state.commits]
         before = max((each for each in commits if each < since), default=min(commits, default=0))
         return Wrong(
-            instance=owner.fold.instance,
+            instance=owner.state.instance,
             step=step,
             base=RestorePoint(step=before, states={}),
             reason=reason,
@@ -197,7 +197,7 @@ class Strangers:
 
     def begin(self) -> None:
         """A placement is in the log: steps after its base do not count any more."""
-        base = self._owner.fold.base.step
+        base = self._owner.state.base.step
         self.settle()
         self._unaudited = {peer: found for peer, found in self._unaudited.items() if found.first <= base}
         for found in self._unaudited.values():

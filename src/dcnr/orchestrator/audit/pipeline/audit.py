@@ -9,7 +9,7 @@ from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
-from dcnr.session.log import Fold
+from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
 from dcnr.trust.receipts import Account, Way
 from dcnr.trust.verdict import Outcome
@@ -43,7 +43,7 @@ class Interval:
     """The state after the last step."""
     until: Instant
     """Hosts that have not accounted for it by then withhold their receipts."""
-    fold: Fold
+    state: SessionState
     hosts: Mapping[PeerId, m.Neighbour]
     step_s: float
     """How long a step has taken on average."""
@@ -80,7 +80,7 @@ class Interval:
 
     @property
     def instance(self) -> Instance:
-        return self.fold.instance
+        return self.state.instance
 
     @property
     def steps(self) -> range:

@@ -70,7 +70,7 @@ class Audits:
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
         if taken_over:
-            for spot in self._log.fold.placement.values():
+            for spot in self._log.state.placement.values():
                 self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
 
     def end(self) -> None:
@@ -125,13 +125,15 @@ class Audits:
     def unusual(self, peer: PeerId, message: m.Unusual) -> None:
         """Audit a host more often whose tensors have changed in an unusual way, and also the one that says so: who accuses others
         without a reason is checked as much as they are."""
-        fold, suspected = self._log.fold, self._intervals.suspected
-        hosts = {peer: peer for peer in fold.spots().values()} | {spot.peer: host for host, spot in fold.twins.items()}
-        if not self.wanted or message.instance != fold.instance or peer not in hosts:
+        state, suspected = self._log.state, self._intervals.suspected
+        hosts = {peer: peer for peer in state.spots().values()} | {
+            spot.peer: host for host, spot in state.twins.items()
+        }
+        if not self.wanted or message.instance != state.instance or peer not in hosts:
             return
-        segments = self._context.segments(fold)
+        segments = self._context.segments(state)
         way = message.edge, message.direction
-        senders = [host for host in fold.spots().values() if way in ways(host, segments)[1]]
+        senders = [host for host in state.spots().values() if way in ways(host, segments)[1]]
         if not senders or way not in ways(hosts[peer], segments)[0] or senders[0] in suspected:
             return
         sender = senders[0]
@@ -145,13 +147,13 @@ class Audits:
         lies or the PNode that says so."""
         if not self.wanted or not isinstance(message, m.TaskFailed) or message.cause != "divergence":
             return False
-        fold = self._log.fold
-        sender = fold.placement.get(message.vnode)
+        state = self._log.state
+        sender = state.placement.get(message.vnode)
         if sender is not None and sender.peer != peer and self._session.running:
-            self._findings.blame(fold, sender.peer, peer)
+            self._findings.blame(state, sender.peer, peer)
             base = self._intervals.up_to(message.step).base
             reason = f"PNode {peer[:12]} has reported: {message.reason}"
-            self._session.wrong(Wrong(instance=fold.instance, step=message.step, base=base, reason=reason))
+            self._session.wrong(Wrong(instance=state.instance, step=message.step, base=base, reason=reason))
         return True
 
     def audit_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
@@ -179,7 +181,7 @@ class Audits:
 
     def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
         """What the hosts have signed. Those whose receipts are invalid are left out."""
-        segments = self._context.segments(interval.fold)
+        segments = self._context.segments(interval.state)
         found: dict[PeerId, tuple[Account, ...]] = {}
         for peer, host in interval.hosts.items():
             try:
@@ -217,8 +219,8 @@ class Audits:
         if reporter is not None:
             self._compare_with_report(interval, accounts, reporter)
         for peer, host in interval.hosts.items():
-            twin = interval.fold.twins.get(peer)
-            if peer in accounts and twin is not None and twin == self._log.fold.twins.get(peer):
+            twin = interval.state.twins.get(peer)
+            if peer in accounts and twin is not None and twin == self._log.state.twins.get(peer):
                 interval.results[peer] = PASSED, (twin.peer,)
                 continue
             # Together, all draws hit it as often as one alone would.
@@ -306,7 +308,7 @@ class Audits:
         twins = {
             peer: auditors[0]
             for peer, (_, auditors) in interval.results.items()
-            if peer in interval.fold.twins and auditors
+            if peer in interval.state.twins and auditors
         }
         found = []
         for host in interval.hosts:

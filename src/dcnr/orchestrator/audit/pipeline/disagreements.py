@@ -116,13 +116,13 @@ class Disagreements:
         """A host and its twin have received different tensors, so both may be honest. Who has sent them has signed what it sent.
 
         ``pair``: the step of both, that of the host first. For the rest see :meth:`_decide`."""
-        fold, step, signed = interval.fold, interval.kept.step, dict(pair)
+        state, step, signed = interval.state, interval.kept.step, dict(pair)
         host, twin = pair
-        segments = self._context.segments(fold)
+        segments = self._context.segments(state)
         different = {way for way, hashes in pair[host].received.items() if pair[twin].received[way] != hashes}
-        senders = [peer for peer in sorted({*fold.spots().values()}) if different & ways(peer, segments)[1]]
+        senders = [peer for peer in sorted({*state.spots().values()}) if different & ways(peer, segments)[1]]
         # The others cannot be blamed: see :meth:`Findings.blame`.
-        paired = {peer: fold.twins[peer].peer for peer in senders if peer in fold.twins}
+        paired = {peer: state.twins[peer].peer for peer in senders if peer in state.twins}
         for sender, its_twin in paired.items():
             wanted = [peer for peer in (sender, its_twin) if peer not in self._findings.wrong]
             here = [peer for peer in wanted if self._intervals.has_signed(interval, peer)]
@@ -143,20 +143,20 @@ class Disagreements:
             return RETURNS
         withheld = [peer for peer in paired if peer not in signed]
         for peer in withheld:
-            self._findings.doubt(peer, fold.instance)
+            self._findings.doubt(peer, state.instance)
         self._auditors.suspect(host, twin, *senders)
         names = " and ".join(peer[:12] for peer in withheld or senders)
         reason = f"PNodes {host[:12]} and {twin[:12]} have received different tensors, and it is unknown what {names} has sent"
-        self._session.wrong(Wrong(instance=fold.instance, step=step, base=interval.base, reason=reason))
+        self._session.wrong(Wrong(instance=state.instance, step=step, base=interval.base, reason=reason))
         return RETURNS
 
     def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> Outcome | PeerId:
         """What a host or its twin has signed. If it is invalid, the session continues without the PNode: see :meth:`decide`."""
-        fold, signed = interval.fold, self._intervals.receipts_of(interval, (peer,))
-        spots = {spot.peer: spot for spot in (*fold.placement.values(), *fold.twins.values())}
+        state, signed = interval.state, self._intervals.receipts_of(interval, (peer,))
+        spots = {spot.peer: spot for spot in (*state.placement.values(), *state.twins.values())}
         try:
             accounts = signed.accounts(peer, spots[peer].incarnation, self._effects.verify)
-            self._checks.check(interval, peer, accounts, host, self._context.segments(fold))
+            self._checks.check(interval, peer, accounts, host, self._context.segments(state))
         except ProtocolError as error:
             self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
             self._auditors.settle([self._findings.work(interval, host, peer, WITHHELD)])

@@ -39,7 +39,7 @@ class Intervals:
         self._added = added
         self._commits: Sequence[RestorePoint] = ()
         """States from before a takeover."""
-        self._placed = context.log.fold
+        self._placed = context.log.state
         """With the placement whose hosts give receipts."""
         self.first_hosts: frozenset[PeerId] = frozenset()
         """Its hosts when it began. Twins that have taken places since then have not reported everything about these."""
@@ -72,7 +72,7 @@ class Intervals:
         """See :meth:`~dcnr.orchestrator.audit.pipeline.audits.Audits.began`."""
         self.ended = False
         self._start, self.base, self._receipts, self._checked = start, None if taken_over else start, {}, {}
-        self._commits, self._placed, self._began_at = taken_over, self._log.fold, self._effects.awake
+        self._commits, self._placed, self._began_at = taken_over, self._log.state, self._effects.awake
         self._filled_from = None if taken_over else self._unsettled_from(start)
         self._step_bytes = self._received_bytes() if self._context.wanted else 0
         self.first_hosts = frozenset(self._placed.spots().values())
@@ -110,8 +110,8 @@ class Intervals:
 
     def kept(self, kept: RestorePoint) -> None:
         """The state after a step is on two PNodes or in the store, and the step is done: an interval ends."""
-        if self._log.fold.instance == self._placed.instance:
-            self._placed = self._log.fold  # A twin may have taken the place of a host.
+        if self._log.state.instance == self._placed.instance:
+            self._placed = self._log.state  # A twin may have taken the place of a host.
         if self._placed.contributed:
             return  # Its sums were audited within their steps, and its hosts give no receipts, even if a pipeline follows.
         spots = {spot.peer: spot for spot in self._placed.placement.values()}
@@ -139,7 +139,7 @@ class Intervals:
                 first=base.step + 1,
                 base=base,
                 kept=kept,
-                fold=self._placed,
+                state=self._placed,
                 hosts=self._neighbours(spots),
                 until=until,
                 step_s=self._step_s(kept.step),
@@ -152,7 +152,7 @@ class Intervals:
     def add_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
         """A step has numbers that are not finite, so all steps since the newest kept state are an interval. ``False`` = nobody can audit
         it. For the others see :class:`~dcnr.orchestrator.audit.pipeline.audit.Interval`."""
-        spots = {spot.peer: spot for spot in self._log.fold.placement.values()}
+        spots = {spot.peer: spot for spot in self._log.state.placement.values()}
         if not self._context.wanted or self.base is None or any(peer not in self._effects.nodes for peer in spots):
             return False
         interval = self.up_to(step)
@@ -184,7 +184,7 @@ class Intervals:
             base=base,
             kept=RestorePoint(step=step, states={}),
             until=self._effects.awake,
-            fold=self._log.fold,
+            state=self._log.state,
             hosts={},
             step_s=self._step_s(step),
             receipts=self._receipts,
@@ -212,8 +212,8 @@ class Intervals:
         rollback is settled."""
         step = min([step, *(target.step for target in self._context.session.rollback_targets())])
         self._checks.forget(until=step)
-        for peer in sorted({*hosts, *(twin.peer for twin in self._log.fold.twins.values())}):
-            self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.fold.epoch, step=step))
+        for peer in sorted({*hosts, *(twin.peer for twin in self._log.state.twins.values())}):
+            self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.state.epoch, step=step))
 
     def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:
         """After a takeover: the oldest state since which all hosts have repeated their receipts."""
@@ -256,9 +256,9 @@ class Intervals:
 
     def _received_bytes(self) -> int:
         """The most that one of the hosts receives from others in a step."""
-        fold, network = self._log.fold, self._context.network
-        segments = self._context.segments(fold)
-        received = (ways(peer, segments)[0] for peer in {*fold.spots().values()})
+        state, network = self._log.state, self._context.network
+        segments = self._context.segments(state)
+        received = (ways(peer, segments)[0] for peer in {*state.spots().values()})
         rows = self._context.record().recipe.batch_size
         return rows * max((sum(edge_bytes(network, edge) for edge, _ in each) for each in received), default=0)
 
@@ -292,7 +292,7 @@ class Intervals:
     def _may_be(self, instance: Instance, step: int) -> bool:
         """Whether the current hosts can have computed a step."""
         steps = self._context.session.steps
-        current = self._context.wanted and instance == self._log.fold.instance
+        current = self._context.wanted and instance == self._log.state.instance
         return current and (steps is None or step <= steps.next_step)
 
     def _forget(self, until: int, but: int = 0) -> None:
@@ -320,7 +320,7 @@ class Intervals:
 
     def contradicted(self, peer: PeerId, message: m.Stored) -> m.Signed | None:
         """The receipt according to which a host had computed another state than the one that it has stored."""
-        if not self._may_be(message.instance, message.step) or message.vnode not in self._log.fold.placement:
+        if not self._may_be(message.instance, message.step) or message.vnode not in self._log.state.placement:
             return None
         receipt = self._receipts.get(peer, {}).get(message.step)
         if receipt is None:

@@ -187,7 +187,7 @@ class Recomputation:
             step, microbatch = self._keys[self._opened]
             self._opened += 1
             received = audit.accounts[step - audit.interval.first].received
-            opened = self._opens.messages(audit.interval.fold, step, microbatch).get(audit.host.peer)
+            opened = self._opens.messages(audit.interval.state, step, microbatch).get(audit.host.peer)
             if opened is not None:
                 self._effects.send(self.auditor, replace(opened, session=self.id, epoch=Epoch(0)))
             if received:

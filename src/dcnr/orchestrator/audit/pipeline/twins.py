@@ -97,7 +97,7 @@ class Twins:
     @property
     def pairs(self) -> Mapping[PeerId, Spot]:
         """The twin of each host. Two updaters sign nothing: :mod:`dcnr.orchestrator.data_parallel.updaters` looks after them."""
-        return {} if self._log.fold.contributed else self._log.fold.twins
+        return {} if self._log.state.contributed else self._log.state.twins
 
     def begin(self, base_step: int) -> None:
         """A placement starts."""
@@ -216,13 +216,13 @@ class Twins:
     def lost(self, peer: PeerId) -> bool:
         """Continue without a host or a twin; ``False`` = that is not possible. While a disagreement is not decided, nobody knows whose
         results are right."""
-        fold, twin_of = self._log.fold, self.peers()
+        state, twin_of = self._log.state, self.peers()
         if not self._session.running or peer in self._replacing:
             return self._session.running
-        if self._deciding or (peer not in twin_of and peer not in fold.twins) or twin_of.get(peer) in self._replacing:
+        if self._deciding or (peer not in twin_of and peer not in state.twins) or twin_of.get(peer) in self._replacing:
             return False
-        by = "" if peer in twin_of else fold.twins[peer].peer
-        if by and (by in self._replacing or self._effects.nodes.is_lost(PeerId(by), fold.twins[peer].incarnation)):
+        by = "" if peer in twin_of else state.twins[peer].peer
+        if by and (by in self._replacing or self._effects.nodes.is_lost(PeerId(by), state.twins[peer].incarnation)):
             return False
         self._replacing.add(peer)
         self._effects.flows.start(self._replace(peer, twin_of.get(peer, peer), PeerId(by)))
@@ -230,13 +230,13 @@ class Twins:
 
     async def _replace(self, lost: PeerId, host: PeerId, by: PeerId) -> None:
         """``by``: the twin that takes the place of ``host``; '' = the twin itself is lost."""
-        fold = self._log.fold
-        everybody = {*fold.spots().values(), *self.peers()} - {lost}
+        state = self._log.state
+        everybody = {*state.spots().values(), *self.peers()} - {lost}
         await self._log.written(Kind.REPLACE, lambda index: {"lost": lost})
-        if self._log.fold.instance != fold.instance or not self._session.running:
+        if self._log.state.instance != state.instance or not self._session.running:
             return
         self._effects.emit("twin_replaced", self._id, {"lost": lost, "by": by})
-        message = m.Replaced(session=self._id, epoch=self._log.fold.epoch, instance=fold.instance, lost=lost, by=by)
+        message = m.Replaced(session=self._id, epoch=self._log.state.epoch, instance=state.instance, lost=lost, by=by)
         for other in sorted(everybody):
             self._effects.send(other, message)
         self._hosting.replaced.add(lost)

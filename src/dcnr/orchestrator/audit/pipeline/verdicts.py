@@ -51,14 +51,14 @@ class Verdicts:
             others = [keeper for keeper in reversed(keepers) if keeper.peer != host.peer]
             own = [keeper for keeper in keepers if keeper.peer == host.peer]
             held[vnode] = tuple(keeper for keeper in (*others, *own) if keeper.addresses), context.marks.token
-        fold, record = replace(interval.fold, base=Base(step=base.step)), context.record()
+        state, record = replace(interval.state, base=Base(step=base.step)), context.record()
         return Audit(
             interval=interval,
             host=host,
             accounts=accounts,
             receipts=receipts,
-            ticket=tickets(context.effects, context.id, record, context.written, fold, host.peer, base.states, held),
-            segments=sum(segment.host == host.peer for segment in context.segments(fold)),
+            ticket=tickets(context.effects, context.id, record, context.written, state, host.peer, base.states, held),
+            segments=sum(segment.host == host.peer for segment in context.segments(state)),
             microbatches=record.recipe.microbatches,
             token=context.marks.token,
             took_s=interval.step_s * len(accounts),
@@ -108,7 +108,7 @@ class Verdicts:
         peer = audit.host.peer
         return Wanted(
             session=self._context.id,
-            numeric_class=next(s.numeric_class for s in audit.interval.fold.placement.values() if s.peer == peer),
+            numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
             not_these=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),
             trusted=trusted,
@@ -136,7 +136,7 @@ class Verdicts:
 
     def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, Receiver]:
         """Who has received what a host has sent, as far as it can be compared with results of other numeric classes."""
-        segments = self._context.segments(interval.fold)
+        segments = self._context.segments(interval.state)
         ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
         ends |= {(edge, Direction.BACKWARD): segment.host for segment in segments for edge in segment.out_edges}
         found = {}
