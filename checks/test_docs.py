@@ -227,7 +227,7 @@ def test_graphs_in_python_blocks_are_models() -> None:
 def test_model_files_in_yaml_blocks_are_models() -> None:
     """Blocks that begin with the name of a model; others are parts of one."""
     found = [(at(path, n), body) for path in DOCUMENTS for n, body in blocks(path, "yaml") if body.startswith("name: ")]
-    page = ROOT / "docs" / "model-file.md"
+    page = ROOT / "docs" / "reference" / "model-yaml.md"
     expected = {(at(page, n), body) for n, body in blocks(page, "yaml")}
     assert expected
     report(f"{where}: found a block without a name, expected a whole model" for where, _ in expected - set(found))

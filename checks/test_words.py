@@ -16,7 +16,8 @@ SYNONYM = re.compile(
 def texts() -> Iterator[tuple[Path, int, str]]:
     """The lines of the manual and of the pages' scripts, and the strings of the package except docstrings."""
     static = SRC / "dcnr" / "gateway" / "static"
-    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"), *static.glob("*.js"), *static.glob("views/*.js")):
+    manual = [page for folder in ("tutorials", "guides", "reference") for page in (ROOT / "docs" / folder).glob("*.md")]
+    for path in (ROOT / "README.md", *manual, *static.glob("*.js"), *static.glob("views/*.js")):
         for number, line in enumerate(path.read_text().splitlines(), 1):
             yield path, number, line
     for path in package_files():

@@ -1,4 +1,4 @@
-"""``docs/model-file.md`` says what the parser does: its keys, which of them are required, their defaults, its messages."""
+"""``docs/reference/model-yaml.md`` says what the parser does: its keys, which of them are required, their defaults, its messages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dcnr.model.reference import keys_markdown
 from dcnr.model.types import COMMON_KEYS
 from tests.sources import ROOT
 
-PAGE = (ROOT / "docs" / "model-file.md").read_text()
+PAGE = (ROOT / "docs" / "reference" / "model-yaml.md").read_text()
 SECTIONS: dict[str, str] = dict(re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", PAGE, re.MULTILINE))
 EXAMPLE, _ = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 OUTPUT, _, MESSAGE = re.findall(r"^```text\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)

@@ -1,6 +1,6 @@
 """Keeps the former names of moved modules importable, and startable with ``python -m``.
 
-Packages of node types import them (``docs/own-node-types.md``), and a process that was running during an upgrade starts its child
+Packages of node types import them (``docs/guides/custom-node-types.md``), and a process that was running during an upgrade starts its child
 processes by the names that it knows. A former name gives the same module object as the current one.
 """
 

@@ -1,4 +1,4 @@
-"""``docs/install.md``, step by step: a new environment and an empty folder, in which this checkout does not exist.
+"""``docs/tutorials/install.md``, step by step: a new environment and an empty folder, in which this checkout does not exist.
 
 The environment has links to the packages that are installed here, so that nothing is downloaded.
 """
@@ -19,7 +19,7 @@ import pytest
 
 from tests.sources import ROOT, SRC
 
-PAGE = (ROOT / "docs" / "install.md").read_text()
+PAGE = (ROOT / "docs" / "tutorials" / "install.md").read_text()
 SETUP, WHEEL, GIT, FIRST, SECOND, UPGRADE, UNINSTALL = re.findall(r"^```sh\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 """The commands of the page."""
 ADDRESS = "git+https://git.example.org/dcnr.git"

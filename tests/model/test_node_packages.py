@@ -90,7 +90,7 @@ def test_a_machine_without_the_package_refuses_the_network() -> None:
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "own-node-types"
-DOCUMENT = (ROOT / "docs" / "own-node-types.md").read_text()
+DOCUMENT = (ROOT / "docs" / "guides" / "custom-node-types.md").read_text()
 TRAINED = """
 import sys
 from pathlib import Path

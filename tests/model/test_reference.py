@@ -11,12 +11,12 @@ from dcnr.model.node_type import Key, NodeType
 from dcnr.model.reference import as_markdown, default, values, worked_out, yaml_example
 from dcnr.model.types import BUILT_IN, CATALOGUE, COMMON_KEYS
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "node-types.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "node-types.md"
 KEYS = [*COMMON_KEYS, *(key for kind in BUILT_IN for key in kind.keys)]
 
 
 def test_the_document_is_the_catalogue() -> None:
-    assert DOCUMENT.read_text() == as_markdown(BUILT_IN), "dcnr model types --markdown > docs/node-types.md"
+    assert DOCUMENT.read_text() == as_markdown(BUILT_IN), "dcnr model types --markdown > docs/reference/node-types.md"
 
 
 @pytest.mark.parametrize("kind", BUILT_IN, ids=lambda kind: kind.name)

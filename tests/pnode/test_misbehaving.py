@@ -90,7 +90,7 @@ def test_a_boaster_announces_more_than_it_has() -> None:
 
 
 def test_the_manual_says_what_each_kind_does() -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "chaos.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "guides" / "fault-injection.md").read_text()
     assert TEXTS.keys() == KINDS.keys()
     for name, text in TEXTS.items():
         assert f"| `{name}` | {text} |\n" in manual

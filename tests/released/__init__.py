@@ -8,7 +8,7 @@ Of ``d1bf0d3``, the first release:
 
 Of ``20ec03c``, version 0.2.0, which offers everything that the earlier ones did:
 
-- ``surface.txt``: its public names; ``surface-node-types.txt``: those that ``docs/own-node-types.md`` imports.
+- ``surface.txt``: its public names; ``surface-node-types.txt``: those that ``docs/guides/custom-node-types.md`` imports.
 - ``routes.json``: the form of its gateway's responses (:mod:`.routes`).
 - ``store-20ec03c.tar.gz`` and ``.json``: a store with a finished session, its promoted release, and a suspended data-parallel session
   with a delay that began with that release.

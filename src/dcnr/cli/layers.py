@@ -44,7 +44,7 @@ class Root(TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
         for option in options(self):
-            option.parameter.show_envvar = False  # One rule gives the names of all variables: docs/configuration.md.
+            option.parameter.show_envvar = False  # One rule names them all: docs/reference/configuration.md.
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         return super().parse_args(ctx, _with_address(_hoisted(args)))

@@ -52,7 +52,11 @@ def check(
         counts = f"{len(found)} problem{'s' * (len(found) != 1)}, {len(found) - len(left)} repaired"
         say(f"store {url}: {counts if found else 'nothing is missing or damaged'}")
     if left:
-        warn("docs/mirror.md says what is lost with each object" if repair else "try: dcnr store check --repair")
+        warn(
+            "docs/guides/store-mirror.md says what is lost with each object"
+            if repair
+            else "try: dcnr store check --repair"
+        )
         raise typer.Exit(EXIT_FAILURE)
 
 

@@ -212,7 +212,7 @@ class AsyncClient(ReleaseRequests):
         ``precision``: see :meth:`create_network`. ``exact``: ``"portable"`` only trains on PNodes that were started with
         ``--portable``, and waits for them. ``redundancy=2`` lets two PNodes of different operators compute each part; a step counts
         when they agree. ``gradient_bits``: 8 or 16 rounds gradients and updates to whole numbers with so many bits
-        (docs/training.md); then ``delay=1`` computes each step with the weights from before the previous one (docs/scaling.md).
+        (docs/guides/training.md); then ``delay=1`` computes each step with weights that are one step old (docs/guides/scaling.md).
         ``columns`` maps inputs, and targets of costs, to columns of the dataset, as in
         ``{"x": "input_ids"}``. Several columns of new data can be one input, see :meth:`add_data`, and ``classes`` numbers the
         labels in some. ``told`` is called with a text about each column that is read although neither the

@@ -122,7 +122,7 @@ class DataService:
         """Size and short-lived address of an object, with the same token as for :meth:`get_object`.
 
         The reader must check the hash. Uploads cannot work this way, because bytes with a wrong hash must be refused before
-        anyone can read them (docs/adr/0011-s3-store.md).
+        anyone can read them (docs/design/adr/0011-s3-store.md).
         """
         self._allowed(key, token, "read")
         url = await self._store.signed_get(key, self._limits.signed_ttl_s)

@@ -142,7 +142,7 @@ class Graph:
         """A tensor of each row of the dataset. ``shape`` leaves out the batch axis.
 
         ``column`` names exactly that column of the dataset. Without it, the input reads the column ``name``, or another one if
-        the dataset has no such column (docs/data.md).
+        the dataset has no such column (docs/guides/datasets.md).
         """
         where = f"input {name!r}"
         if not isinstance(name, str) or not name:

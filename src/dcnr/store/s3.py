@@ -7,7 +7,7 @@ until ``store_give_up_s`` is over.
 
 A stream that does not fit into one part is uploaded in parts, which obstore cannot finish conditionally. The name of such
 an object contains the hash of its bytes, and the upload is only finished if the hash is right. So a second writer can only
-write the same bytes again. See docs/adr/0011-s3-store.md.
+write the same bytes again. See docs/design/adr/0011-s3-store.md.
 
 obstore itself reads the keys and other ``AWS_`` variables from the environment. Only its blocking calls are used, in our
 own threads: its asynchronous calls are completed by a Rust thread, and if that happens while the interpreter exits, the

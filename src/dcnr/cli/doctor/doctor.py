@@ -130,7 +130,7 @@ def check_store(url: str) -> Check:
     try:
         store, created = asyncio.run(examine_store(url, os.environ))
     except (StoreError, UsageError) as error:
-        return Check(name="store", found=str(error), fix="correct --store, or see docs/storage.md", fatal=True)
+        return Check(name="store", found=str(error), fix="correct --store, or see docs/guides/storage.md", fatal=True)
     return Check(
         name="store", found=f"{store} can be used" + (f": `dcnr up` would create {created}" if created else "")
     )

@@ -1,4 +1,4 @@
-"""Checks the invariants (see docs/internals/simulator.md) at the borders of processes: events, effects, and durable data.
+"""Checks the invariants (see docs/design/simulator.md) at the borders of processes: events, effects, and durable data.
 
 :mod:`dcnr.devtools.sim.worker` checks VersionRule and UpdateOnce, :mod:`dcnr.devtools.sim.client` ClientView, and :mod:`dcnr.devtools.sim.tensors`
 the counts of handles.

@@ -26,4 +26,4 @@ TEXTS: Mapping[str, str] = {
     "could audit it",
     "colluding": "adds the same noise as all others of this kind, and so confirms their results when it audits them",
 }
-"""By name, as in `dcnr pnode --misbehave`; the subject is the PNode. docs/chaos.md has the same texts."""
+"""By name, as in `dcnr pnode --misbehave`; the subject is the PNode. docs/guides/fault-injection.md has the same texts."""
