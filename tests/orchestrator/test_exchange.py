@@ -70,7 +70,7 @@ class Network:
 
     def run_one(self, part):
         """False = nothing is left to do."""
-        part.go_on()
+        part.advance()
         for peer, message in self.orders.messages(SESSION, EPOCH):
             self.open[peer] = [(kind, each) for kind in ("send", "get", "add") for each in getattr(message, kind)]
             self.homes.get(peer, set()).difference_update(message.unused)
@@ -130,7 +130,7 @@ class Step:
         network = self.network
         for _ in range(100_000):
             trouble()
-            self.adding.go_on()
+            self.adding.advance()
             while network.voided:
                 self.write(network.random.choice(list(network.homes)), network.voided.pop())
             self.adding.complete()
@@ -180,7 +180,7 @@ def test_an_adder_that_is_lost_after_half_its_slices_costs_only_its_own_microbat
     while network.sent["p5"] < 5 or network.received["p5"] < 4:
         assert network.run_one(step.adding)
     step.lose("p5")
-    step.adding.go_on()
+    step.adding.advance()
     # Only the slice that it was to add itself is gone.
     assert network.voided == [((5, 5),)]
     step.run()

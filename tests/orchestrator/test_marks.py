@@ -60,7 +60,7 @@ def owner_at(stage: Stage, process: Process | None = None) -> Owner:
 
 
 def newest(stage: Stage, process: Process | None = None) -> RestorePoint:
-    mark = owner_at(stage, process).marks.newest
+    mark = owner_at(stage, process).peer_snapshots.newest
     assert mark is not None
     return mark
 
@@ -71,7 +71,7 @@ def marked(stage: Stage, step: int, process: Process | None = None) -> RestorePo
     def whole() -> bool:
         if stage.checkers.session is None:
             return False
-        mark = owner_at(stage, process).marks.newest
+        mark = owner_at(stage, process).peer_snapshots.newest
         return mark is not None and mark.step >= step
 
     stage.run_till(whole, f"a mark of step {step}")
@@ -218,14 +218,14 @@ def test_a_mark_that_is_older_than_a_commit_is_no_base_though_the_commit_is_dama
     stage.run_till(lambda: stage.checkers.session is not None, "a session")
     stage.run_until("orchestrator tells: step_done step=2")
     owner = owner_at(stage)
-    owner.marks.wanted = True  # One mark, and none after it.
+    owner.peer_snapshots.wanted = True  # One mark, and none after it.
     mark = marked(stage, 3)
-    owner.marks.release()
-    owner.go_on()
+    owner.peer_snapshots.release()
+    owner.advance()
     stage.run_until("orchestrator tells: checkpoint_committed step=10 index=3")
     assert mark.step < 10
     owner.log.state = replace(owner.state, commits=())
-    assert owner.marks.base() is None
+    assert owner.peer_snapshots.base() is None
 
 
 def test_a_guard_that_is_no_host_dies_and_nothing_goes_back() -> None:
@@ -238,7 +238,7 @@ def test_a_guard_that_is_no_host_dies_and_nothing_goes_back() -> None:
     stage.run_till(lambda: bool(spare.guarded), "the spare keeps a state")
     stage.kill(spare)
     stage.run_until("orchestrator tells: pnode_gone")
-    before = owner_at(stage).marks.newest
+    before = owner_at(stage).peer_snapshots.newest
     marked(stage, 1 if before is None else before.step + 1)
     finished_well(stage)
     assert not bases(stage)
@@ -352,7 +352,7 @@ def test_after_a_restart_of_the_orchestrator_marks_begin_anew() -> None:
     stage = a_stage(ENDLESS)
     old = marked(stage, 4)
     restarted(stage)
-    assert owner_at(stage).marks.newest is None
+    assert owner_at(stage).peer_snapshots.newest is None
     mark = marked(stage, old.step + 1)
     stage.kill(stage.pnodes[1])
     stage.run_till(lambda: bool(bases(stage)), "a rollback")

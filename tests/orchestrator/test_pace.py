@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.orchestrator.steps.save_interval import Pace
+from dcnr.orchestrator.steps.save_interval import SaveInterval
 from dcnr.session.log import Entry
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage
@@ -20,7 +20,7 @@ LEAST_S, PRIOR_S, FACTOR = 1.0, 600.0, 20.0
 
 
 def pause_s(cost_s: float, elapsed_s: float = 1000.0, losses: int = 0, factor: float = math.inf) -> float:
-    pace = Pace(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S, cost_factor=factor)
+    pace = SaveInterval(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S, cost_factor=factor)
     for _ in range(losses):
         pace.lost()
     pace.saved(Instant(elapsed_s), cost_s)
@@ -53,7 +53,7 @@ def test_losses_make_saves_more_frequent_and_cost_makes_them_rarer() -> None:
 
 
 def test_a_save_that_failed_is_put_off() -> None:
-    pace = Pace(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S)
+    pace = SaveInterval(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S)
     assert not pace.due(Instant(0.9))
     assert pace.due(Instant(1.0))
     pace.put_off(Instant(60.0))
@@ -126,7 +126,7 @@ def test_the_last_checkpoint_is_evaluated_though_an_earlier_evaluation_was_under
 
 
 def test_an_urgent_save_only_waits_for_a_small_multiple_of_its_cost() -> None:
-    pace = Pace(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S, cost_factor=FACTOR, urgent_factor=4.0)
+    pace = SaveInterval(Instant(0.0), prior_s=PRIOR_S, least_s=LEAST_S, cost_factor=FACTOR, urgent_factor=4.0)
 
     def due_at() -> list[int]:
         return [next(s for s in range(1000) if pace.due(Instant(s), urgent=urgent)) for urgent in (False, True)]

@@ -38,7 +38,7 @@ CLIENTS, HOSTING, SERVING = (
     "dcnr.orchestrator.inference.serving",
 )
 
-# Not here: to lose patience with an owner too early breaks nothing (tests/orchestrator/test_beats.py counts its lease), and
+# Not here: to lose patience with an owner too early breaks nothing (tests/orchestrator/test_leases.py counts its lease), and
 # that what was taken over leaves its room to nobody shows in too few seeds (tests/orchestrator/test_trouble.py).
 
 

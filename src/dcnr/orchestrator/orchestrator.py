@@ -54,7 +54,7 @@ from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
-from dcnr.orchestrator.ownership.leases import Beats
+from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.placement.planner import Planner
@@ -125,20 +125,20 @@ class OrchestratorMachine:
             self._admissions = Admissions(
                 self._effects,
                 community,
-                lambda: (*addresses, *self._beats.others()),
+                lambda: (*addresses, *self._leases.others()),
                 self._charter_changed,
                 self._ledger,
             )
             self._operators = Operators(self._effects, community, self._admissions)
         self._serving = Serving(self._effects)
         self._models = ServedModels(self._effects)
-        self._beats = Beats(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
+        self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
         self._gossip: Gossip | None = None
         if community is not None and presence is not None:
             self._gossip = Gossip(
                 presence=presence,
                 community=community,
-                sources=(self._beats,),
+                sources=(self._leases,),
                 registered=lambda peer: self._pnodes.addresses_of(peer),
                 in_use=lambda peer: True,
                 emit=lambda kind, data: self._effects.emit(kind, None, data),
@@ -146,7 +146,7 @@ class OrchestratorMachine:
                 seed=seed,
                 out=self._effects.out,
             )
-        self._draws = Draws(self._effects, lambda: bool(self._beats.others()))
+        self._draws = Draws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
         self._answer_audits: AnswerAudits | None = None
         if self._admissions is not None:
@@ -154,23 +154,23 @@ class OrchestratorMachine:
         self._sessions = Sessions(
             effects=self._effects,
             planner=Planner(self._effects, self._ledger),
-            beats=self._beats,
+            leases=self._leases,
             evaluate=self._serving.evaluate,
             auditors=self._auditors,
             succession=self._succession,
         )
-        self._followers = Followers(self._effects, self._sessions, self._beats.store_health)
+        self._followers = Followers(self._effects, self._sessions, self._leases.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(
             effects=self._effects,
             ledger=self._ledger,
             sessions=self._sessions,
-            beats=self._beats,
+            leases=self._leases,
             serving=self._serving,
             models=self._models,
             followers=self._followers,
         )
-        self._beats.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
+        self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
         self._pnodes = PNodes(
             effects=self._effects,
             own=self._own,
@@ -221,7 +221,7 @@ class OrchestratorMachine:
             case Knocked():
                 self._pnodes.knocked(event)
             case StoreCreated(id=id):
-                self._beats.store_health.answered(WRITES, "")  # A session may end before the next hint is written.
+                self._leases.store_health.answered(WRITES, "")  # A session may end before the next hint is written.
                 effects.answer(id, event)
             case Planned(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
                 effects.answer(id, event)
@@ -230,7 +230,7 @@ class OrchestratorMachine:
             case Computed(task=id) | ComputeFailed(task=id):
                 effects.answer(id, event)
             case HintWritten(reason=reason):
-                self._beats.store_health.answered(WRITES, reason)
+                self._leases.store_health.answered(WRITES, reason)
             case StoreSpace(session=session, reason=reason):
                 if session in self._sessions.owners:
                     self._sessions.owners[session].checkpoints.space(reason)
@@ -259,7 +259,7 @@ class OrchestratorMachine:
     def _begin(self) -> None:
         self._sessions.boot()
         self._sessions.reading -= 1
-        self._beats.go_round()
+        self._leases.poll()
         if self._admissions is not None:
             self._admissions.begin()
             self._draws.begin()
@@ -282,7 +282,7 @@ class OrchestratorMachine:
 
     def _after_round(self, owned: frozenset[SessionId]) -> None:
         """Called after the hints of all orchestrators have been read."""
-        self._pnodes.tell_others(self._beats.others())
+        self._pnodes.tell_others(self._leases.others())
         if not self._sessions.reading:
             self._sessions.check_owners(owned)
 
@@ -338,13 +338,13 @@ class OrchestratorMachine:
                 if message.instance == owner.state.instance:
                     owner.opens.answered(peer, message)
             case m.SnapshotAnswer():
-                if not owner.marks.answered(peer, message):
+                if not owner.peer_snapshots.answered(peer, message):
                     owner.checkpoints.answered(peer, message)
             case m.Stored() if owner.has(peer, message.vnode):
-                if not owner.audits.contradicts(peer, message) and not owner.marks.stored(peer, message):
+                if not owner.audits.contradicts(peer, message) and not owner.peer_snapshots.stored(peer, message):
                     owner.checkpoints.stored(peer, message)
             case m.SnapshotFailed():
-                if not owner.marks.failed(peer, message):
+                if not owner.peer_snapshots.failed(peer, message):
                     owner.checkpoints.failed(peer, message)
             case m.Receipt() if message.instance != owner.state.instance:
                 owner.audits.late_receipt(peer, message)
@@ -413,7 +413,7 @@ class OrchestratorMachine:
                 self._effects.emit("session_forbidden", owner.id, {"reason": reason})
                 with suppress(Refused):  # It is ending already.
                     owner.control.suspend()
-                owner.go_on()
+                owner.advance()
 
     async def _govern(self, message: Any) -> m.Message:
         admissions, operators, answer_audits = self._admissions, self._operators, self._answer_audits

@@ -117,7 +117,7 @@ async def _orchestrator(
     from dcnr.dataservice.service import DataService
     from dcnr.inference.numpy_sampler import SamplingExecutor
     from dcnr.orchestrator.orchestrator import OrchestratorMachine
-    from dcnr.orchestrator.ownership.leases import beat_key, last_start
+    from dcnr.orchestrator.ownership.leases import last_start, lease_key
     from dcnr.orchestrator.placement.search import solve
     from dcnr.roles import last_store
     from dcnr.roles.joining import has_charter
@@ -154,7 +154,7 @@ async def _orchestrator(
         refused=driver.post,
     )
     with contextlib.suppress(NotFound):
-        known = last_start(await store.get(beat_key(folder.peer)))
+        known = last_start(await store.get(lease_key(folder.peer)))
         if known >= folder.incarnation.boot:
             logger.warning("this home was restored from a backup: start %d of it is known", known)
             folder.continue_above(known)

@@ -117,7 +117,7 @@ def test_a_continued_session_knows_the_release_with_which_its_source_began() -> 
     sessions = Sessions(
         effects=None,
         planner=None,
-        beats=None,
+        leases=None,
         evaluate=None,
         auditors=None,
         succession=SimpleNamespace(lineage=lineage),

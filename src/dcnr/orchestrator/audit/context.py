@@ -14,7 +14,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
-from dcnr.orchestrator.steps.peer_snapshots import Marks
+from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session.log import SessionState
 from dcnr.session.record import Record
@@ -48,7 +48,7 @@ class Audited(Protocol):
     def settled(self) -> None:
         """An interval is settled, so the session may finish."""
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """A twin has finished a microbatch, so more may be opened."""
 
     def confirmed(self) -> None:
@@ -73,7 +73,7 @@ class Context:
     record: Callable[[], Record]
     """With later extensions."""
     opens: Opens
-    marks: Marks
+    peer_snapshots: PeerSnapshots
     session: Audited
 
     @property

@@ -41,7 +41,7 @@ class Corrections:
         return any(found.base.step == step for found in self._pending) or self._owner.contributors.strangers.keeps(step)
 
     def rollback_targets(self) -> list[RestorePoint]:
-        newest = self._owner.marks.newest
+        newest = self._owner.peer_snapshots.newest
         return [*(found.base for found in self._pending), *(() if newest is None else (newest,))]
 
     def settled(self) -> None:
@@ -49,8 +49,8 @@ class Corrections:
         self._owner.checkpoints.drop_unused()
         self._owner.finish_if_done()
 
-    def go_on(self) -> None:
-        self._owner.go_on()
+    def advance(self) -> None:
+        self._owner.advance()
 
     def confirmed(self) -> None:
         if self._owner.running:
@@ -107,7 +107,7 @@ class Corrections:
         owner.interrupt()
         await owner.commits.withdraw(base.step, found.reason)
         if owner.phase in ONGOING:
-            owner.marks.return_to(base)
+            owner.peer_snapshots.return_to(base)
             owner.placing.roll_back()
 
     def _counts(self, found: Wrong) -> bool:
@@ -124,5 +124,5 @@ class Corrections:
         return [0, *commits] if oldest <= self._owner.recipe.checkpoint_every else commits
 
     def replaced(self, peer: PeerId) -> None:
-        self._owner.marks.node_lost(peer)
+        self._owner.peer_snapshots.node_lost(peer)
         self._owner.checkpoints.host_lost(peer)

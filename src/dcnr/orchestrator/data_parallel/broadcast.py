@@ -60,7 +60,7 @@ class _Receiver:
 
 
 class Passing:
-    """See the module's docstring. Every change is followed by :meth:`go_on`."""
+    """See the module's docstring. Every change is followed by :meth:`advance`."""
 
     def __init__(self, network: Network, orders: Orders, limits: Limits) -> None:
         self._network, self._orders, self._limits = network, orders, limits
@@ -137,7 +137,7 @@ class Passing:
             place = hashlib.sha256(f"{found.slice.sha256} {peer}".encode()).digest()
             heapq.heappush(found.queue, (not self._network.reachable(peer), place, peer))
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Give the orders that follow from what has changed."""
         free, self._free = self._free, {}
         wanted = [found for found in self._objects.values() if found.waiting] if free else []

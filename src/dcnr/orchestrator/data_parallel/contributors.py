@@ -107,7 +107,7 @@ class Contributors:
                 definition=canonical_json(owner.written.definition),
                 record=owner.extended().to_bytes(),
                 updates=peer in self._exchange.updaters(),
-                token=owner.marks.token,
+                token=owner.peer_snapshots.token,
                 authority=state.authority,
                 model_name=effects.model_name(owner.record),
             ),
@@ -117,7 +117,7 @@ class Contributors:
         """Others compute what it had not delivered. No step is computed again."""
         if self._peers.pop(peer, None) is not None:
             self._release(peer)
-            self.go_on()
+            self.advance()
 
     def _release(self, peer: PeerId) -> None:
         """A PNode has nothing and needs nothing any more."""
@@ -141,7 +141,7 @@ class Contributors:
         self._peers.pop(peer, None)
         self._release(peer)
         self._publishing.replaced()
-        self.go_on()
+        self.advance()
 
     def behind(self) -> PeerId | None:
         """The one of two updaters for which the step waits."""
@@ -187,7 +187,7 @@ class Contributors:
 
     # --- steps ----------------------------------------------------------------------------------------------
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Begin the next step, or go on with it."""
         owner, steps, publishing = self._owner, self._owner.steps, self._publishing
         if steps is None or not owner.running or not owner.state.contributed:
@@ -210,7 +210,7 @@ class Contributors:
             self._give_up_at = Instant(owner.effects.awake + owner.effects.limits.contribution_interval_s)
             self._exchange.orders.give_up()
         for step in self._steps:
-            step.go_on()
+            step.advance()
         self._exchange.send()
 
     def _may_begin(self, steps: StepMachine) -> bool:
@@ -244,7 +244,7 @@ class Contributors:
         one.brings = tuple(each for each in message.steps if each.number == 0)
         for step in self._steps:
             step.heard(peer, message)
-        self.go_on()
+        self.advance()
 
     def _refused(self, peer: PeerId, message: m.Contribution) -> None:
         """It may be free later: then it says so, or is asked again."""
@@ -261,17 +261,17 @@ class Contributors:
         if not one.asked_later:
             one.asked_later = True
             effects.after(effects.limits.recover_wait_s, again)
-        self.go_on()
+        self.advance()
 
     def exchanged(self, peer: PeerId, message: m.Exchanged) -> None:
         if message.epoch == self._owner.epoch and self._owner.running:
             self._exchange.orders.heard(peer, message)
-            self.go_on()
+            self.advance()
 
     def published(self, peer: PeerId, message: m.Published) -> None:
         if self._owner.running:
             self._publishing.heard(peer, message)
-            self.go_on()
+            self.advance()
 
 
 def _is_sound(message: m.Contribution, recipe: Recipe) -> bool:

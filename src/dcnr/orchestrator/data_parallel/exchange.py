@@ -54,7 +54,7 @@ class Exchange:
     def send(self) -> None:
         """Send the orders that follow from what has changed."""
         owner = self._owner
-        self.passing.go_on()
+        self.passing.advance()
 
         def away(peer: PeerId) -> bool:
             return owner.effects.nodes.usable(peer) is None and owner.contributors.has(peer)
@@ -85,6 +85,6 @@ class Exchange:
 
         def again() -> None:
             then()
-            owner.contributors.go_on()
+            owner.contributors.advance()
 
         owner.effects.after(owner.effects.limits.contribution_interval_s, again)

@@ -90,7 +90,7 @@ class _Junction:
 
 
 class Adding:
-    """See the module's docstring. Every change is followed by :meth:`go_on`."""
+    """See the module's docstring. Every change is followed by :meth:`advance`."""
 
     def __init__(self, step: Step, orders: Orders, limits: Limits, *, number: int, slices: int, senders: int) -> None:
         """``number``: of the step. ``senders``: how many contributors are expected."""
@@ -245,7 +245,7 @@ class Adding:
 
     # --- what is missing ----------------------------------------------------------------------------------
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Give the orders that follow from what has changed."""
         self._changed |= self._without_adder
         self._without_adder = {}

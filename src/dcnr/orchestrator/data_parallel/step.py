@@ -49,7 +49,7 @@ class Contributor:
 
 
 class SharedStep:
-    """It begins the next step of ``steps``. Every change is followed by :meth:`go_on`."""
+    """It begins the next step of ``steps``. Every change is followed by :meth:`advance`."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class SharedStep:
         recipe, work, said = self._owner.recipe, self._work, self._own(steps)
         size_bytes = sum_bytes(self._exchange.values, recipe.gradient_bits, work.count // len(self._peers))
         if peer == self._exchange.storing():  # A checkpoint takes half of its line.
-            size_bytes += min(self._owner.marks.size_bytes, size_bytes)
+            size_bytes += min(self._owner.peer_snapshots.size_bytes, size_bytes)
         alone = self.updaters() == [peer]
         self._peers[peer].pace.upload_s = 0.0 if alone else self._owner.effects.nodes.upload_s(peer, size_bytes)
         if said is None:
@@ -212,7 +212,7 @@ class SharedStep:
 
     # --- microbatches ---------------------------------------------------------------------------------------
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Decide at once or, if that takes long because there are many contributors, for all messages of some time."""
         effects, count = self._owner.effects, len(self._work.parts)
         if self._ended:
@@ -234,7 +234,7 @@ class SharedStep:
     def _decide(self) -> None:
         """Hand out microbatches, and let the updaters end the step."""
         work = self._work
-        self._checks.go_on()
+        self._checks.advance()
         if self._ended or not self._owner.running:
             return  # A wrong sum has counted before.
         self._add()
@@ -351,7 +351,7 @@ class SharedStep:
         """Bring the sums to the updaters. It may turn out that some are lost."""
         self._take_sums()
         if self._adding is not None:
-            self._adding.go_on()
+            self._adding.advance()
 
     def _take_sums(self) -> None:
         work = self._work

@@ -85,7 +85,7 @@ class Updaters:
         owner.hosting.unloaded.discard(peer)
         if owner.effects.nodes.usable(peer) is not None:
             owner.hosting.withdraw(peer)
-        owner.marks.node_lost(peer)
+        owner.peer_snapshots.node_lost(peer)
         if stores:  # The other one has not copied its states.
             owner.checkpoints.host_lost(peer)
         owner.contributors.replaced(peer)
@@ -116,7 +116,7 @@ class Updaters:
         peer, step = awaited
         size_bytes = sum(info.parameter_bytes for info in owner.network.vnodes.values())
         if step == owner.state.base.step:
-            size_bytes = owner.marks.size_bytes
+            size_bytes = owner.peer_snapshots.size_bytes
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
         patience_s += size_bytes / limits.updater_least_bytes_per_s
 

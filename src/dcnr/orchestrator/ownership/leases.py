@@ -25,12 +25,12 @@ ROUNDS = 6
 """Reads of the other hints within a lease. The own hint is written at every second one."""
 
 
-def beat_key(peer: PeerId) -> str:
+def lease_key(peer: PeerId) -> str:
     return f"{PREFIX}{peer}/beat"
 
 
 @dataclass(slots=True, kw_only=True)
-class Seen:
+class _ObservedLease:
     """The newest hint of an orchestrator, and for how long it has been unchanged."""
 
     stamp: tuple[Any, ...] = ()
@@ -41,7 +41,7 @@ class Seen:
     read_at: Instant | None = None
 
 
-class Beats:
+class Leases:
     """See the module's docstring. ``after_round`` is called after every round with the sessions that others claim to own."""
 
     def __init__(
@@ -59,7 +59,7 @@ class Beats:
         self._me = effects.author.peer
         self._counter = 0
         self._rounds = 0
-        self._seen: dict[PeerId, Seen] = {}
+        self._observed: dict[PeerId, _ObservedLease] = {}
         self.owned: Callable[[], list[SessionId]] = list
         self.alone = False
         """The store has no hint of another orchestrator."""
@@ -73,35 +73,38 @@ class Beats:
 
     def addresses(self, peer: PeerId) -> tuple[str, ...]:
         """The addresses of an orchestrator; empty if it has never been seen."""
-        return self._addresses if peer == self._me else self._seen.get(peer, Seen()).addresses
+        return self._addresses if peer == self._me else self._observed.get(peer, _ObservedLease()).addresses
 
     def others(self) -> tuple[str, ...]:
         """Addresses of the other living orchestrators."""
         return tuple(
             sorted(
-                a for p, s in self._seen.items() if s.stamp and s.unchanged_s < self._lease_s(p) for a in s.addresses
+                a
+                for p, s in self._observed.items()
+                if s.stamp and s.unchanged_s < self._lease_s(p)
+                for a in s.addresses
             )
         )
 
     def candidates(self) -> tuple[Candidate, ...]:
         """The other orchestrators on this store: a :class:`~dcnr.membership.discovery.Source`."""
-        return tuple(Candidate(peer=peer, addresses=seen.addresses) for peer, seen in self._seen.items())
+        return tuple(Candidate(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
 
     def expired(self, peer: PeerId, patience_s: float) -> bool:
         """Whether another orchestrator has not renewed its hint for a lease and ``patience_s``."""
         if peer == self._me:
             return False
-        seen = self._seen.setdefault(peer, Seen())
-        return seen.unchanged_s >= self._lease_s(peer) + patience_s
+        lease = self._observed.setdefault(peer, _ObservedLease())
+        return lease.unchanged_s >= self._lease_s(peer) + patience_s
 
     def blind(self, peer: PeerId) -> bool:
         """Whether another living orchestrator has had no PNode for a lease."""
-        return peer != self._me and self._seen.get(peer, Seen()).blind_s >= self._lease_s(peer)
+        return peer != self._me and self._observed.get(peer, _ObservedLease()).blind_s >= self._lease_s(peer)
 
-    def watch_anew(self, peer: PeerId) -> None:
+    def reset_expiry(self, peer: PeerId) -> None:
         """Record a sign of life of another orchestrator."""
-        seen = self._seen.setdefault(peer, Seen())
-        seen.unchanged_s = seen.blind_s = 0.0
+        lease = self._observed.setdefault(peer, _ObservedLease())
+        lease.unchanged_s = lease.blind_s = 0.0
 
     def _lease_s(self, peer: PeerId) -> float:
         """The pause until the next round, with jitter, so that one of several observers is usually first."""
@@ -110,12 +113,12 @@ class Beats:
 
     # --- the round ------------------------------------------------------------------------------------------
 
-    def go_round(self) -> None:
+    def poll(self) -> None:
         """Write the own hint if it is due, read the others, and schedule the next round."""
         self._rounds += 1
         if self._rounds % 2:
             self._write()
-        self._effects.after(self._pause_s, self.go_round)
+        self._effects.after(self._pause_s, self.poll)
         self._effects.flows.start(self._read())
 
     def _write(self) -> None:
@@ -129,7 +132,7 @@ class Beats:
             "blind": not any(node.usable for node in self._effects.nodes.values()),
         }
         self.store_health.tried(WRITES)
-        self._effects.out.append(StoreHint(key=beat_key(self._me), data=json_bytes(value), reported=True))
+        self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))
 
     async def _read(self) -> None:
         self.store_health.tried(READS)
@@ -139,36 +142,36 @@ class Beats:
             return
         peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}
         self.alone = not peers
-        for peer in [p for p in self._seen if p not in peers]:
-            self._count(peer, (), (), blind=False)  # It has never written a hint, or the store does not list it yet.
+        for peer in [p for p in self._observed if p not in peers]:
+            self._observe(peer, (), (), blind=False)  # It has never written a hint, or the store does not list it yet.
         owned: set[SessionId] = set()
-        await self._effects.flows.together([self._read_hint(peer, owned) for peer in sorted(peers)])
+        await self._effects.flows.together([self._read_lease(peer, owned) for peer in sorted(peers)])
         self._after_round(frozenset(owned))
 
-    async def _read_hint(self, peer: PeerId, owned: set[SessionId]) -> None:
-        event = await self._effects.asked(lambda id: StoreGet(id=id, key=beat_key(peer)))
+    async def _read_lease(self, peer: PeerId, owned: set[SessionId]) -> None:
+        event = await self._effects.asked(lambda id: StoreGet(id=id, key=lease_key(peer)))
         if isinstance(event, StoreGot):
-            stamp, addresses, sessions, blind = _parsed(event.data)
-            self._count(peer, stamp, addresses, blind=blind)
+            stamp, addresses, sessions, blind = _parse(event.data)
+            self._observe(peer, stamp, addresses, blind=blind)
             owned.update(sessions)
 
-    def _count(self, peer: PeerId, stamp: tuple[Any, ...], addresses: tuple[str, ...], *, blind: bool) -> None:
-        seen, now = self._seen.setdefault(peer, Seen()), self._effects.now
-        since_s = min(now - seen.read_at, 2 * self._pause_s) if seen.read_at is not None else 0.0
-        seen.unchanged_s += since_s
-        seen.blind_s = seen.blind_s + since_s if blind else 0.0
-        if stamp != seen.stamp:
-            seen.stamp, seen.addresses, seen.unchanged_s = stamp, addresses, 0.0
-        seen.read_at = now
+    def _observe(self, peer: PeerId, stamp: tuple[Any, ...], addresses: tuple[str, ...], *, blind: bool) -> None:
+        lease, now = self._observed.setdefault(peer, _ObservedLease()), self._effects.now
+        since_s = min(now - lease.read_at, 2 * self._pause_s) if lease.read_at is not None else 0.0
+        lease.unchanged_s += since_s
+        lease.blind_s = lease.blind_s + since_s if blind else 0.0
+        if stamp != lease.stamp:
+            lease.stamp, lease.addresses, lease.unchanged_s = stamp, addresses, 0.0
+        lease.read_at = now
 
 
-def last_start(hint: bytes) -> int:
+def last_start(data: bytes) -> int:
     """The number of the orchestrator's start that has written a hint; 0 = the hint is invalid."""
-    stamp = _parsed(hint)[0]
+    stamp = _parse(data)[0]
     return int(stamp[0]) if stamp else 0
 
 
-def _parsed(data: bytes | None) -> tuple[tuple[Any, ...], tuple[str, ...], tuple[SessionId, ...], bool]:
+def _parse(data: bytes | None) -> tuple[tuple[Any, ...], tuple[str, ...], tuple[SessionId, ...], bool]:
     """Parse a hint: stamp, addresses, sessions, whether it has no PNode. An invalid hint counts as missing."""
     try:
         value = json.loads(data or b"")

@@ -20,7 +20,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import continue_removal, remove
-from dcnr.orchestrator.ownership.leases import Beats
+from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.requests.naming import find_id
@@ -49,7 +49,7 @@ class Sessions:
         *,
         effects: Effects,
         planner: Planner,
-        beats: Beats,
+        leases: Leases,
         evaluate: Evaluate,
         auditors: Auditors,
         succession: Succession,
@@ -63,7 +63,7 @@ class Sessions:
         self.planner = planner
         self.succession = succession
         self._effects = effects
-        self._beats = beats
+        self._leases = leases
         self._evaluate = evaluate
         self.auditors = auditors
         self._being_read: dict[SessionId, list[Callable[[None], None]]] = {}
@@ -204,7 +204,7 @@ class Sessions:
         elif (peer := _owner_of(owner)) == self._effects.author.peer:
             self._effects.flows.start(self._take_over(owner))  # An earlier process of this orchestrator owned it.
         else:
-            self._beats.watch_anew(peer)
+            self._leases.reset_expiry(peer)
 
     def _superseded(self, owner: Owner) -> None:
         """Follow a session, because another orchestrator owns it, or forget it, because another one has deleted it."""
@@ -261,7 +261,7 @@ class Sessions:
             if owner.id in self._being_read:
                 continue  # A new object is about to replace this one and to take over its followers; only that one may own the session.
             if owner.active:
-                if not self._beats.alone:
+                if not self._leases.alone:
                     owner.find_successor()  # An owner that was paused or cut off for long learns of its successor only from the log.
             elif owner.phase is Phase.FOLLOWED and self._silent(owner):
                 self._effects.emit("taking_over", owner.id, {"silent": _owner_of(owner)})
@@ -275,8 +275,8 @@ class Sessions:
         if here:
             # Returning PNodes may connect to this orchestrator first, so give the owner one lease until they find it.
             seen_s = max(effects.now - node.linked_at for node in here)
-            return self._beats.expired(peer, 0.0) or (seen_s >= effects.limits.lease_s and self._beats.blind(peer))
-        return self._beats.expired(peer, self._effects.limits.recover_wait_s if hosts else 0.0)
+            return self._leases.expired(peer, 0.0) or (seen_s >= effects.limits.lease_s and self._leases.blind(peer))
+        return self._leases.expired(peer, self._effects.limits.recover_wait_s if hosts else 0.0)
 
     async def _take_over(self, owner: Owner) -> None:
         """Read the end of the log first: another orchestrator may have taken over, or the session may have ended."""
@@ -286,7 +286,7 @@ class Sessions:
             if owner.phase is not Phase.FOLLOWED:
                 return
             if _owner_of(owner) != before:
-                self._beats.watch_anew(_owner_of(owner))
+                self._leases.reset_expiry(_owner_of(owner))
                 return
             if await self._acquire(owner) or before != self._effects.author.peer:
                 return
@@ -301,7 +301,7 @@ class Sessions:
         except InvalidData as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
             owner.follow(owner.state)
-            self._beats.watch_anew(before)
+            self._leases.reset_expiry(before)
             return False
         await owner.history.load()
         if owner.phase is Phase.ACQUIRING:  # Meanwhile it may have got another owner.
@@ -386,7 +386,7 @@ class Sessions:
         if owner.phase is Phase.DELETED:
             self._forget(owner.id, state)
         elif owner.phase is Phase.FOLLOWED:
-            self._beats.watch_anew(_owner_of(owner))
+            self._leases.reset_expiry(_owner_of(owner))
         else:
             await owner.history.load()
             return await self.newest(owner)

@@ -39,7 +39,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import Weights
 from dcnr.orchestrator.inference.serving import Serving
-from dcnr.orchestrator.ownership.leases import Beats
+from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.followers import Followers
@@ -67,7 +67,7 @@ class Clients:
         effects: Effects,
         ledger: StoredLedger | None,
         sessions: Sessions,
-        beats: Beats,
+        leases: Leases,
         serving: Serving,
         models: ServedModels,
         followers: Followers,
@@ -75,7 +75,7 @@ class Clients:
         self._effects = effects
         self._ledger = ledger
         self._sessions = sessions
-        self._beats = beats
+        self._leases = leases
         self._serving = serving
         self._models = models
         self._followers = followers
@@ -112,7 +112,7 @@ class Clients:
 
     def _whose(self, owner: Owner) -> tuple[PeerId, tuple[str, ...]]:
         peer = owner.state.owner.peer if owner.state.owner is not None else PeerId("")
-        return peer, self._beats.addresses(peer)
+        return peer, self._leases.addresses(peer)
 
     def _info(self, owner: Owner) -> m.SessionInfo:
         peer, addresses = self._whose(owner)
@@ -123,7 +123,9 @@ class Clients:
             network_name=owner.record.network_name,
             dataset=owner.record.dataset,
             state=owner.status,
-            reason=owner.reason or owner.checkpoints.full or (self._beats.store_health.stalled if owner.active else ""),
+            reason=owner.reason
+            or owner.checkpoints.full
+            or (self._leases.store_health.stalled if owner.active else ""),
             # For a followed session the log only says which commits exist.
             step=max(owner.done_step(), state.newest().step),
             steps=owner.recipe.steps,
@@ -155,7 +157,7 @@ class Clients:
         effects, pending = self._effects, True
 
         def late() -> None:
-            if pending and (stalled := self._beats.store_health.stalled):
+            if pending and (stalled := self._leases.store_health.stalled):
                 effects.refuse(request, StoreUnavailable(stalled))
 
         effects.after(effects.limits.create_patience_s, late)
@@ -420,7 +422,7 @@ class Clients:
         self._effects.respond(request, m.Controlled(session=owner.id, state=owner.status))
         self._sessions.place_if_waiting()
         if message.action == "suspend":
-            owner.go_on()
+            owner.advance()
         elif message.action in ("resume", "extend"):
             owner.placing.place()
         return None

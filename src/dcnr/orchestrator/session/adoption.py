@@ -41,7 +41,7 @@ async def acquire(owner: Owner) -> None:
     owner.placing.next_kind = Kind.ROLLBACK
     newest = owner.state.newest()
     await owner.effects.flows.run(owner.commits.load_base())
-    owner.marks.recall()
+    owner.peer_snapshots.recall()
     # Hosts delete states that a commit contains, so the session cannot continue from a damaged commit.
     sound = owner.state.newest() == newest and owner.commits.has_losses(owner.state.base.step)
     if not sound or owner.state.since == CORRECTING or not await _adopt(owner):
@@ -58,7 +58,7 @@ async def _adopt(owner: Owner) -> bool:
         log=owner.log,
         id=owner.id,
         hosts=owner.everybody(),
-        shelf_token=owner.marks.token if owner.state.contributed else "",
+        shelf_token=owner.peer_snapshots.token if owner.state.contributed else "",
     )
     adoption, accepted = owner.takeover.adoption, await owner.takeover.accepted(owner.flows)
     base, instance, answers = owner.state.base, owner.state.instance, adoption.answers
@@ -70,7 +70,9 @@ async def _adopt(owner: Owner) -> bool:
     late = sorted(p for p, a in answers.items() if a.instance != instance)
     if late and not (owner.state.since in PLACING and untouched(adoption, instance, base.step)):
         return False
-    if not owner.commits.has_losses(base.step) or (late and owner.state.on_pnodes() and owner.marks.base() is None):
+    if not owner.commits.has_losses(base.step) or (
+        late and owner.state.on_pnodes() and owner.peer_snapshots.base() is None
+    ):
         return False  # The states of the base are lost.
     owner.placing.begin(base.step)
     if late:
@@ -127,13 +129,13 @@ def _continue(owner: Owner, found: Standing, adoption: Adoption) -> None:
             owner.reports.take(peer, message)
         if not owner.running:
             return
-    owner.twins.go_on_from(found.done_step)
+    owner.twins.resume_from(found.done_step)
     owner.reports.finish_steps()
     if owner.running:
         for key in steps.still_open():
             owner.open(*key)  # Send it again to all hosts; those that have it will recognise it.
         owner.finish_if_done()
-        owner.go_on()
+        owner.advance()
     if owner.state.contributed:
         owner.moves.began(found.done_step)
         # One updater may be a step ahead of the other.

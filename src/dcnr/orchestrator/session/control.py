@@ -33,7 +33,7 @@ class Control:
 
     def suspend(self) -> None:
         """Store the state after the next step, then end, so that :meth:`resume` continues from there. A session that waits
-        ends at its newest commit. Call ``go_on`` of the owner afterwards."""
+        ends at its newest commit. Call ``advance`` of the owner afterwards."""
         owner = self._owner
         if owner.phase not in ONGOING:
             raise Refused(f"the session is {owner.phase}")

@@ -143,15 +143,15 @@ class Failures:
     def _state_unreadable(self, vnode: VNodeId, reason: str) -> None:
         """A host could not read its state: find out whether the commit is damaged or the error was temporary."""
         owner = self._owner
-        base, marks, commits = owner.state.base, owner.marks, owner.commits
+        base, peer_snapshots, commits = owner.state.base, owner.peer_snapshots, owner.commits
         if base.manifest is None and owner.record.init is not None:
             owner.suspend(0, f"the initial weights of the session cannot be read: {reason}")
             return
         if owner.state.on_pnodes():
             if (holder := owner.hosting.holder(vnode)) is not None:
-                marks.drop_keeper(vnode, holder)
+                peer_snapshots.drop_keeper(vnode, holder)
             else:
-                marks.forget()
+                peer_snapshots.forget()
         if base.manifest is None or base.manifest not in commits.manifests or owner.state.on_pnodes():
             owner.placing.roll_back()
             return

@@ -69,8 +69,8 @@ class Moves:
 
     def _empty_pipeline(self) -> None:
         """Open nothing beyond the next state that is complete. Then :meth:`place` is called."""
-        self._owner.marks.wanted = True
-        self._owner.go_on()
+        self._owner.peer_snapshots.wanted = True
+        self._owner.advance()
 
     def move_if_needed(self) -> None:
         """Start a move if a host leaves or another placement would be much better, unless one is in progress."""
@@ -81,9 +81,9 @@ class Moves:
             problem = self._problem()
             if self._hopeless is not None and self._hopeless[0] == problem:
                 self.refuse(self._hopeless[1])
-            elif not (owner.marks.wanted and self._found == problem):
+            elif not (owner.peer_snapshots.wanted and self._found == problem):
                 effects.flows.start(self._replace_leaving(problem))
-        elif effects.now >= self._weigh_at and not owner.marks.wanted:
+        elif effects.now >= self._weigh_at and not owner.peer_snapshots.wanted:
             self._weigh_at = Instant(effects.now + effects.limits.rebalance_every_s)
             if owner.state.contributed:
                 self._pair_if_worthwhile()
@@ -106,20 +106,20 @@ class Moves:
             self._stay(answer)
         else:
             self._found = problem
-            if not owner.marks.wanted:
+            if not owner.peer_snapshots.wanted:
                 owner.effects.emit("moving", owner.id, {"from": self.leaving()})
             self._empty_pipeline()
 
     def _stay(self, reason: str) -> None:
-        self._owner.marks.release()
+        self._owner.peer_snapshots.release()
         self.refuse(reason)
-        self._owner.go_on()
+        self._owner.advance()
 
     def place(self) -> None:
         """Called when the pipeline is empty and the state is complete. Until a new placement is found and logged, the session
         can still continue with the old one."""
         if not self._planning:
-            heir = None if self.leaving() else self._owner.marks.heir
+            heir = None if self.leaving() else self._owner.peer_snapshots.heir
             problem = self._problem() if heir is None else self._with({heir})
             self._owner.effects.flows.start(self._place(problem, pairing=heir is not None))
 
@@ -127,7 +127,7 @@ class Moves:
         owner, instance = self._owner, self._owner.state.instance
 
         def complete() -> bool:
-            return owner.running and owner.marks.held() and owner.state.instance == instance
+            return owner.running and owner.peer_snapshots.held() and owner.state.instance == instance
 
         answer = await self._planned(problem)
         if not complete():
@@ -136,15 +136,15 @@ class Moves:
             self._stay(answer)
             return
         if pairing and self._second(answer) is None:  # It has gone meanwhile.
-            owner.marks.release()
-            owner.go_on()
+            owner.peer_snapshots.release()
+            owner.advance()
             return
         self._planning = True
-        base = await owner.marks.choose_base()
+        base = await owner.peer_snapshots.choose_base()
         self._planning = False
         if complete() and base.step < owner.done_step():
             # The session has continued, while the store took its time with the manifest. The next state is moved instead.
-            owner.go_on()
+            owner.advance()
         elif complete():
             owner.placing.move(answer, base)
 
@@ -178,11 +178,11 @@ class Moves:
         gain_s = (1.0 - after_s / before_s) * step_s * (steps.recipe.steps - steps.next_step) if before_s > 0 else 0.0
         # At most, the host with the slowest line sends all states.
         speeds = [effects.nodes.upload_speed(peer).bytes_per_s for peer in owner.hosts()]
-        sending_s = max((owner.marks.size_bytes / speed for speed in speeds if speed), default=0.0)
+        sending_s = max((owner.peer_snapshots.size_bytes / speed for speed in speeds if speed), default=0.0)
         cost_s = limits.move_cost_s + sending_s
         if after_s > limits.rebalance_share * before_s or gain_s < limits.rebalance_factor * cost_s:
             return
-        owner.marks.stop_s = limits.move_patience_s + 2 * sending_s  # Speeds are inexact.
+        owner.peer_snapshots.stop_s = limits.move_patience_s + 2 * sending_s  # Speeds are inexact.
         effects.emit(
             "rebalancing",
             owner.id,
@@ -224,7 +224,7 @@ class Moves:
         (host,) = owner.hosts()
         # The steps up to the next one are computed before the move.
         left_s = (effects.now - since) / (steps.done_step - first) * (steps.recipe.steps - steps.next_step)
-        cost_s = limits.move_cost_s + nodes.upload_s(host, owner.marks.size_bytes)
+        cost_s = limits.move_cost_s + nodes.upload_s(host, owner.peer_snapshots.size_bytes)
         if cost_s > limits.pairing_share * left_s or steps.done_step < owner.done_step():
             return
         long_ago = effects.now - limits.rebalance_every_s
@@ -242,7 +242,10 @@ class Moves:
         self._pairings += 1
         self._pair_at = Instant(effects.now + cost_s / effects.limits.pairing_share)
         # Speeds are inexact, and contributors may still be getting weights from the host.
-        owner.marks.heir, owner.marks.stop_s = second, min(most_s, 2 * cost_s) + effects.limits.move_patience_s
+        owner.peer_snapshots.heir, owner.peer_snapshots.stop_s = (
+            second,
+            min(most_s, 2 * cost_s) + effects.limits.move_patience_s,
+        )
         effects.emit("second_updater", owner.id, {"peer": second})
         self._empty_pipeline()
 

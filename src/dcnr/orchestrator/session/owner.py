@@ -41,7 +41,7 @@ from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.hosting import Hosting
-from dcnr.orchestrator.steps.peer_snapshots import Marks
+from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
@@ -98,7 +98,7 @@ class Owner:
             active=lambda: self.active,
         )
         self.checkpoints = Checkpoints(effects=effects, log=self.log, id=id, commits=self.commits, training=self)
-        self.marks = Marks(
+        self.peer_snapshots = PeerSnapshots(
             effects=effects,
             log=self.log,
             id=id,
@@ -130,7 +130,7 @@ class Owner:
             id=id,
             written=network,
             commits=self.commits,
-            marks=self.marks,
+            peer_snapshots=self.peer_snapshots,
             record=self.extended,
             active=lambda: self.active,
         )
@@ -144,7 +144,7 @@ class Owner:
             network=self.network,
             record=self.extended,
             opens=self.opens,
-            marks=self.marks,
+            peer_snapshots=self.peer_snapshots,
             session=corrections,
         )
         self.audits = Audits(context)
@@ -245,10 +245,10 @@ class Owner:
         self.times = self.steps.times
         return self.steps
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Open microbatches up to the size of the window."""
         if self.state.contributed:
-            self.contributors.go_on()
+            self.contributors.advance()
             return
         steps = self.steps
         waits = self.twins.waits() or self.failures.waits()
@@ -260,9 +260,9 @@ class Owner:
     def may_begin(self, step: int) -> bool:
         """Whether a step may begin. If the state after it is stored, hosts have to know that first."""
         # Request the state once: as a mark or as a commit.
-        if self.marks.step_in_flight != step and not self.checkpoints.gate(step):
+        if self.peer_snapshots.step_in_flight != step and not self.checkpoints.gate(step):
             return False
-        return self.marks.gate(step)
+        return self.peer_snapshots.gate(step)
 
     def open(self, step: int, microbatch: int) -> None:
         """Let the hosts begin with a microbatch."""
@@ -312,9 +312,9 @@ class Owner:
                 self.placing.roll_back()
             else:
                 self.placing.start_if_ready()
-                self.marks.node_lost(peer)
+                self.peer_snapshots.node_lost(peer)
             return
-        self.marks.lost()
+        self.peer_snapshots.lost()
         self.emit(events.PNodeLost(peer=peer, reason=reason, vnodes=hosted))
         self.recovery.begin(heard_at, self.done_step())
         if self.phase is Phase.WAITING and not self.state.instance:
@@ -326,7 +326,7 @@ class Owner:
             self.placing.place()
         elif self.running and self.checkpoints.held():
             self.suspend(self.state.newest().step, events.REQUESTED)
-        elif self.running and self.marks.held() and not self.checkpoints.committing:
+        elif self.running and self.peer_snapshots.held() and not self.checkpoints.committing:
             self.moves.place()
 
     def suspend(self, step: int, reason: str) -> None:
@@ -369,7 +369,7 @@ class Owner:
         self.interrupt()
         self.steps = None
         self.checkpoints.end()
-        self.marks.end()
+        self.peer_snapshots.end()
         self.audits.end()
         self.recovery.end()
         self.opens.clear()
@@ -412,7 +412,7 @@ class Owner:
         if not self.running or self.steps is None or peer not in hosts:
             return
         self.checkpoints.repeat_to(peer)
-        self.marks.repeat_to(peer)
+        self.peer_snapshots.repeat_to(peer)
         self.reports.repeat_to(peer)
         self.opens.repeat_to(peer)
 

@@ -214,13 +214,13 @@ class Placing:
             for offered in [nodes[peer].capabilities]
         }
         before, failures = owner.state.placement, owner.failures.known()
-        chosen = await owner.effects.flows.run(owner.marks.choose_base()) if base is None else base
+        chosen = await owner.effects.flows.run(owner.peer_snapshots.choose_base()) if base is None else base
 
         def body(index: LogIndex) -> dict[str, Any]:
             spots = {v: spot[peer] for v, peer in answer.spots.items()}
             state = placed(owner.state, index=index, placement=spots, window=answer.window, base=chosen)
             twins = {host: spot[twin] for host, twin in answer.twins.items()}
-            state = replace(state, failures=failures, keepers=owner.marks.logged(chosen), twins=twins)
+            state = replace(state, failures=failures, keepers=owner.peer_snapshots.logged(chosen), twins=twins)
             state = replace(state, contributed=answer.contributed)
             return {"folded": state.to_json(), "why": answer.reasons}
 
@@ -231,7 +231,7 @@ class Placing:
             self.next_kind = Kind.ROLLBACK  # The PNodes that kept the newest state were lost meanwhile.
         await owner.effects.flows.run(self._write(body, before, answer))
         gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in owner.everybody().items())
-        if gone or (owner.state.on_pnodes() and owner.marks.gone()):
+        if gone or (owner.state.on_pnodes() and owner.peer_snapshots.gone()):
             self.place()  # It was lost while the entry was being written, before it was registered as a host or keeper.
         else:
             self._ticket()
@@ -269,7 +269,7 @@ class Placing:
         owner = self._owner
         self.ticketed = True
         owner.checkpoints.begin(base_step)
-        owner.marks.begin()
+        owner.peer_snapshots.begin()
         owner.opens.clear()
         owner.begin_steps(base_step)
         owner.contributors.begin()
@@ -347,7 +347,7 @@ class Placing:
         owner.recovery.reached("ticketed")
         owner.moves.began(owner.state.base.step)
         owner.finish_if_done()  # The base may already be the last step.
-        owner.go_on()
+        owner.advance()
 
 
 def _events(

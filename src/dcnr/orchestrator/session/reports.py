@@ -30,7 +30,7 @@ class Reports:
             self.take(peer, message)
             if not isinstance(message, m.Done) or message.squares:  # No step waits for the others.
                 self.finish_steps()
-            owner.go_on()
+            owner.advance()
 
     def take(self, peer: PeerId, message: m.Message) -> None:
         """Add a report to what is known of its step."""
@@ -104,5 +104,5 @@ class Reports:
             owner.history.add(done.step, done.loss, done.scale, done.metrics)
             owner.recovery.step_done(done.step)
         owner.checkpoints.step_done()
-        owner.marks.step_done()
+        owner.peer_snapshots.step_done()
         owner.failures.check_finite(steps.done_step + 1)

@@ -15,8 +15,8 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
-from dcnr.orchestrator.steps.save_interval import Pace
-from dcnr.orchestrator.steps.snapshots import Snapshot, Snapshots, Training
+from dcnr.orchestrator.steps.save_interval import SaveInterval
+from dcnr.orchestrator.steps.snapshots import Snapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Base, Kind
@@ -34,7 +34,7 @@ class Checkpoints(Snapshots[Checkpoint]):
     """See the module's docstring."""
 
     def __init__(
-        self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, training: Training
+        self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, training: SnapshotOwner
     ) -> None:
         super().__init__(effects=effects, log=log, id=id, commits=commits, training=training, vnodes=commits.stateful)
         self.full = ""
@@ -45,7 +45,9 @@ class Checkpoints(Snapshots[Checkpoint]):
         """Called with the step of every commit."""
         self._gated = 0
         """For the steps up to this one, it is decided whether their states are stored."""
-        self._pace = Pace(effects.now, prior_s=effects.limits.fallback_prior_s, least_s=effects.limits.commit_least_s)
+        self._save_interval = SaveInterval(
+            effects.now, prior_s=effects.limits.fallback_prior_s, least_s=effects.limits.commit_least_s
+        )
         """When to make commits in addition to those of the recipe."""
         self._refusals = 0
         """Number of consecutive failures to store the last state."""
@@ -65,7 +67,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._polling = False
         self._placed_at, self._waited_s = effects.now, 0.0
         """When the placement began, and how long its steps have waited for previous checkpoints."""
-        self._told: set[str] = set()
+        self._warned: set[str] = set()
         """Kinds of events about slow checkpoints that were emitted for this placement."""
 
     @property
@@ -77,26 +79,26 @@ class Checkpoints(Snapshots[Checkpoint]):
 
     def due(self, step: int) -> bool:
         """Whether the state after ``step`` should be stored, if the store is fast enough."""
-        recipe = self._training.recipe
+        recipe = self._owner.recipe
         return step == recipe.steps or (recipe.checkpoint_every > 0 and step % recipe.checkpoint_every == 0)
 
     def _early(self, step: int) -> bool:
         """Whether an additional commit is worth its cost, because steps are slow or losses that go back to a commit are
         frequent. It must be complete before the recipe's next commit is due."""
-        every, last = self._training.recipe.checkpoint_every, self._training.recipe.steps
-        if not every or not self._pace.due(self._effects.now):
+        every, last = self._owner.recipe.checkpoint_every, self._owner.recipe.steps
+        if not every or not self._save_interval.due(self._effects.now):
             return False
         return min(every - step % every, last - step) >= step - self._log.state.newest().step
 
     def newest_due(self) -> int:
         """Step of the newest commit of the recipe, which decides about evaluations."""
-        newest, every = self._log.state.newest().step, self._training.recipe.checkpoint_every
+        newest, every = self._log.state.newest().step, self._owner.recipe.checkpoint_every
         return newest - newest % every if every else newest
 
     def fell_back(self) -> None:
         """Called when steps are computed again from a base. The more often it is a commit, the more commits are made."""
         if not self._log.state.on_pnodes():
-            self._pace.lost()
+            self._save_interval.lost()
 
     def _gate(self, step: int) -> bool:
         if step <= self._gated or not (self.due(step) or self.wanted or self._early(step)):
@@ -105,12 +107,12 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._due, self._interval_s = (step, self._effects.now), self._effects.now - self._due[1]
         if self._current is not None or self.busy:
             # The last checkpoint is never skipped, however slow the store is.
-            return step != self._training.recipe.steps and not (self.due(step) and self._waits_for_store(step))
+            return step != self._owner.recipe.steps and not (self.due(step) and self._waits_for_store(step))
         if self.due(step):
             self._count_wait(step)
         self._gated = step
         self._hold = step if self.wanted else 0
-        self._begin(Checkpoint(step=step, waiting=set(self._training.hosts())))
+        self._begin(Checkpoint(step=step, waiting=set(self._owner.hosts())))
         return False
 
     def _waits_for_store(self, step: int) -> bool:
@@ -124,7 +126,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         if self.full:
             return False
         if took_s >= max(effects.limits.store_patience_s, self._interval_s):
-            self._tell_once("checkpoint_skipped", step, took_s)
+            self._warn_once("checkpoint_skipped", step, took_s)
             return False
         if not self._polling:
             self._polling = True
@@ -136,17 +138,17 @@ class Checkpoints(Snapshots[Checkpoint]):
         now = self._effects.now
         self._waited_s += now - self._due[1]
         most_s = max(self._effects.limits.store_patience_s, (now - self._placed_at) / 2)
-        if self._waited_s >= most_s and step != self._training.recipe.steps:
-            self._tell_once("checkpoints_slow", step, self._took_s)
+        if self._waited_s >= most_s and step != self._owner.recipe.steps:
+            self._warn_once("checkpoints_slow", step, self._took_s)
 
-    def _tell_once(self, kind: str, step: int, took_s: float) -> None:
-        if kind not in self._told:
-            self._told.add(kind)
+    def _warn_once(self, kind: str, step: int, took_s: float) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
             self._effects.emit(kind, self._id, {"step": step, "took_s": round(took_s, 1)})
 
     def _poll(self) -> None:
         self._polling = False
-        self._training.go_on()
+        self._owner.advance()
 
     # --- placements and owners ------------------------------------------------------------------------------
 
@@ -154,7 +156,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         """Called when a placement starts from ``base_step``. Snapshots of an older placement are ignored."""
         self._current = None
         self._hold = 0
-        self._gated, self._told = base_step, set()
+        self._gated, self._warned = base_step, set()
         self._placed_at, self._waited_s = self._effects.now, 0.0
         self._due = base_step, self._effects.now
         self._refusals, self._reported, self._pause_s, self._again_at = 0, set(), 0.0, self._effects.now
@@ -184,11 +186,11 @@ class Checkpoints(Snapshots[Checkpoint]):
 
     def space(self, reason: str) -> None:
         """The store is full, or accepts objects again (''). Hosts repeat their uploads, so a reason is reported once."""
-        if not self._training.active or reason == self.full:
+        if not self._owner.active or reason == self.full:
             return
         self.full = reason
         if reason:
-            self._training.emit(events.StoreIsFull(reason=reason))
+            self._owner.emit(events.StoreIsFull(reason=reason))
 
     # --- the snapshot in progress ---------------------------------------------------------------------------
 
@@ -215,14 +217,14 @@ class Checkpoints(Snapshots[Checkpoint]):
         if checkpoint.committing:
             return
         self._current = None
-        self._pace.put_off(Instant(self._effects.now + self._effects.limits.store_give_up_s))
-        last = checkpoint.step == self._training.recipe.steps
+        self._save_interval.put_off(Instant(self._effects.now + self._effects.limits.store_give_up_s))
+        last = checkpoint.step == self._owner.recipe.steps
         self._refusals += last
         # A full disk causes repeated attempts. Report a reason when it is new, and at the 1st, 2nd, 4th and 8th time.
         if not last or reason not in self._reported or self._refusals & (self._refusals - 1) == 0:
             self._reported |= {reason} if last else set()
-            self._training.emit(events.CheckpointAbandoned(step=checkpoint.step, reason=reason))
-        for peer in sorted(self._training.hosts()):
+            self._owner.emit(events.CheckpointAbandoned(step=checkpoint.step, reason=reason))
+        for peer in sorted(self._owner.hosts()):
             self._send_abandoned(peer, checkpoint.step)
         if last:
             # The last state must be stored, so request it again; the hosts do not change it any more.
@@ -235,16 +237,16 @@ class Checkpoints(Snapshots[Checkpoint]):
                     self._keep_last()
 
             self._effects.after(self._pause_s, again)
-        self._training.go_on()
+        self._owner.advance()
 
     def _keep_last(self) -> None:
         """All steps are done and no complete commit has the last state: request it again."""
-        last = self._training.recipe.steps
-        steps = self._training.steps
+        last = self._owner.recipe.steps
+        steps = self._owner.steps
         done = steps is not None and steps.done_step == last
         idle = self._current is None and not self.busy and self._effects.now >= self._again_at
-        if self._training.running and done and idle and self._log.state.newest().step != last:
-            self._begin(Checkpoint(step=last, waiting=set(self._training.hosts())))
+        if self._owner.running and done and idle and self._log.state.newest().step != last:
+            self._begin(Checkpoint(step=last, waiting=set(self._owner.hosts())))
 
     def stored(self, peer: PeerId, message: m.Stored) -> None:
         """An object is in the store. Hosts repeat this message until it is answered."""
@@ -253,7 +255,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         committed = any(c.step == message.step for c in self._log.state.commits)
         if not committed and self._current is not None and self._current.step == message.step:
             self._add(self._current, message)
-        elif committed or self._training.running:
+        elif committed or self._owner.running:
             self._send_outcome(peer, message.step)
 
     def _send_outcome(self, peer: PeerId, step: int) -> None:
@@ -282,7 +284,7 @@ class Checkpoints(Snapshots[Checkpoint]):
             return  # The session has ended meanwhile, and may train again from an older state.
         index = await self._log.written(
             Kind.COMMIT,
-            lambda index: {"step": base.step, "manifest": base.manifest, **self._training.evaluations.logged()},
+            lambda index: {"step": base.step, "manifest": base.manifest, **self._owner.evaluations.logged()},
         )
         self._committed(index, checkpoint, base)
 
@@ -290,22 +292,22 @@ class Checkpoints(Snapshots[Checkpoint]):
         assert base.manifest is not None
         self.full = ""
         if self._current is checkpoint:
-            self._pace.saved(self._effects.now, self._effects.now - checkpoint.done_at)
+            self._save_interval.saved(self._effects.now, self._effects.now - checkpoint.done_at)
             self._current = None
         state = self._log.state
         # A second updater keeps its base and the losses until there is a newer commit.
-        for peer in sorted({*self._training.hosts(), *(s.peer for s in state.twins.values() if state.contributed)}):
+        for peer in sorted({*self._owner.hosts(), *(s.peer for s in state.twins.values() if state.contributed)}):
             self._send_outcome(peer, base.step)
         size_bytes = sum(checkpoint.states[v].size_bytes for v in self._vnodes)
-        self._training.emit(
+        self._owner.emit(
             events.CheckpointCommitted(step=base.step, manifest=base.manifest, index=index, size_bytes=size_bytes)
         )
         self.busy, self._busy_since = True, checkpoint.done_at
         self.on_commit(base.step)
         if self.due(base.step) or self.wanted:  # Which steps are evaluated must not depend on the speed of machines.
-            self._training.evaluations.evaluate_if_due(base)
+            self._owner.evaluations.evaluate_if_due(base)
         self._effects.flows.start(self._commits.verify(base), self._verified)
-        self._training.place_if_needed()
+        self._owner.place_if_needed()
 
     def _verified(self, _: None) -> None:
         self._took_s = self._effects.now - self._busy_since
@@ -313,15 +315,15 @@ class Checkpoints(Snapshots[Checkpoint]):
 
     def drop_unused(self) -> None:
         """Drop old commits that were still in use when newer ones were verified."""
-        if not self.busy and self._training.running:
+        if not self.busy and self._owner.running:
             self.busy, self._busy_since = True, self._effects.now
             self._effects.flows.start(self._commits.drop_old(), self._free)
 
     def _free(self, _: None = None) -> None:
         self.busy = False
-        self._training.finish_if_done()
+        self._owner.finish_if_done()
         self._keep_last()
-        self._training.go_on()
+        self._owner.advance()
 
     async def collect(self, *, delete: bool) -> tuple[str, ...]:
         """See :meth:`Commits.collect`. No snapshot starts meanwhile, because it could have the same bytes as an object to be deleted.

@@ -9,7 +9,7 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
-from dcnr.orchestrator.steps.peer_snapshots import Marks
+from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
 from dcnr.session.record import Record
@@ -26,7 +26,7 @@ class Hosting:
         id: SessionId,
         written: Network,
         commits: Commits,
-        marks: Marks,
+        peer_snapshots: PeerSnapshots,
         record: Callable[[], Record],
         active: Callable[[], bool],
     ) -> None:
@@ -45,7 +45,7 @@ class Hosting:
         self._id = id
         self._written = written
         self._commits = commits
-        self._marks = marks
+        self._peer_snapshots = peer_snapshots
         self._record = record
         self._active = active
         self._holders: Mapping[VNodeId, m.Neighbour] = {}
@@ -86,7 +86,7 @@ class Hosting:
 
     def ticket(self, hosts: Collection[PeerId]) -> None:
         """Send tickets to the hosts of a new placement, and withdraw the session from the others."""
-        self._holders = self._marks.holders()
+        self._holders = self._peer_snapshots.holders()
         self.unticketed = set(hosts)
         self.unwithdrawn = {
             peer
@@ -100,7 +100,7 @@ class Hosting:
 
     def adopt(self, late: Iterable[PeerId]) -> None:
         """The previous owner has not sent tickets to the hosts ``late``: :meth:`send_tickets` will."""
-        self.unticketed, self._holders = set(late), self._marks.holders()
+        self.unticketed, self._holders = set(late), self._peer_snapshots.holders()
 
     def send_tickets(self) -> None:
         for peer in sorted(self.unticketed):
@@ -108,7 +108,7 @@ class Hosting:
 
     def _send_ticket(self, peer: PeerId) -> None:
         state, states = self._log.state, self.base().states
-        token = self._marks.token
+        token = self._peer_snapshots.token
         held = {v: ((holder,), token) for v, holder in self._holders.items()}
         self._effects.send(
             peer, tickets(self._effects, self._id, self._record(), self._written, state, peer, states, held, token)
@@ -116,10 +116,10 @@ class Hosting:
 
     def base(self) -> RestorePoint:
         """The state from which the placement starts, or the newest commit if the manifest of that state is lost."""
-        base, commits, mark = self._log.state.base, self._commits, self._marks.newest
+        base, commits, snapshot = self._log.state.base, self._commits, self._peer_snapshots.newest
         if base.manifest is not None and base.manifest not in commits.manifests:
             return RestorePoint(step=self._log.state.newest().step, states={})
-        keepers = mark.keepers if mark is not None and self._holders else {}
+        keepers = snapshot.keepers if snapshot is not None and self._holders else {}
         return RestorePoint(step=base.step, states=commits.states(base.manifest), keepers=keepers)
 
     def withdraw(self, peer: PeerId, *, forget: bool = False) -> None:
@@ -182,9 +182,9 @@ class Hosting:
 
     def end(self, *, finished: bool) -> None:
         """Release every host. Those of a finished session delete its data."""
-        self._with_snapshots |= self._marks.guards
+        self._with_snapshots |= self._peer_snapshots.replica_holders
         if not finished:
-            self._marks.let_go()
+            self._peer_snapshots.release_keepers()
         here = {peer for peer, node in self._effects.nodes.items() if node.usable}
         # The others are told when they are back.
         for peer in sorted(here if finished else here & self._holding):

@@ -19,25 +19,25 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
-from dcnr.orchestrator.steps.save_interval import Pace
-from dcnr.orchestrator.steps.snapshots import Snapshot, Snapshots, Training
+from dcnr.orchestrator.steps.save_interval import SaveInterval
+from dcnr.orchestrator.steps.snapshots import Snapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState
 from dcnr.session.log import PLACING, Base, Keeper
 
 
 @dataclass(slots=True, kw_only=True)
-class Mark(Snapshot):
+class PeerSnapshot(Snapshot):
     """One in progress."""
 
     keepers: dict[VNodeId, tuple[m.Neighbour, ...]]
     """PNodes that will have the state of a VNode: its host and the host's guard."""
-    guards: Mapping[PeerId, m.Neighbour]
+    replica_holders: Mapping[PeerId, m.Neighbour]
     """By host: the other PNode that keeps its states."""
     asked_at: Instant
 
 
-class Marks(Snapshots[Mark]):
+class PeerSnapshots(Snapshots[PeerSnapshot]):
     """See the module's docstring. The newest complete mark is known."""
 
     def __init__(
@@ -49,7 +49,7 @@ class Marks(Snapshots[Mark]):
         network: Network,
         commits: Commits,
         checkpoints: Checkpoints,
-        training: Training,
+        training: SnapshotOwner,
     ) -> None:
         updating = tuple(v for v in network.vnodes if network.uses(v))
         super().__init__(effects=effects, log=log, id=id, commits=commits, training=training, vnodes=updating)
@@ -67,17 +67,17 @@ class Marks(Snapshots[Mark]):
         """The PNode that will need the states of the mark that is wanted. It keeps them, so that they are sent once."""
         self.stop_s = effects.limits.move_patience_s
         """For how long the session may stop for the mark that is wanted."""
-        self._untimed = False
+        self._deadline_pending = False
         """That time begins when the step is done."""
         limits = effects.limits
-        self._pace = Pace(
+        self._save_interval = SaveInterval(
             effects.now,
             prior_s=limits.loss_prior_s,
             least_s=limits.mark_least_s,
             cost_factor=limits.mark_cost_factor,
             urgent_factor=limits.mark_urgent_factor,
         )
-        self.guards: set[PeerId] = set()
+        self.replica_holders: set[PeerId] = set()
         """PNodes that keep states."""
         self.on_kept: Callable[[RestorePoint], None] = lambda kept: None
         """Called with every complete mark and every commit."""
@@ -85,7 +85,7 @@ class Marks(Snapshots[Mark]):
         """Other states that a PNode has to keep."""
         self.urgent: Callable[[int], bool] = lambda step: False
         """Whether the state after a step is needed earlier than for recovery."""
-        self._distrusted: dict[PeerId, Instant] = {}
+        self._avoid_until: dict[PeerId, Instant] = {}
         """PNodes that failed to keep a state, and until when they are not asked again."""
         self.token = effects.token(f"marks/{id}")
         """The token for reading states from keepers."""
@@ -94,10 +94,10 @@ class Marks(Snapshots[Mark]):
 
     def base(self) -> RestorePoint | None:
         """The newest complete mark, if it is newer than the newest commit and each of its states has a keeper."""
-        mark = self.newest
-        if mark is None or mark.step <= self._log.state.newest().step:
+        snapshot = self.newest
+        if snapshot is None or snapshot.step <= self._log.state.newest().step:
             return None
-        return mark if all(self._keepers(mark, v) for v in mark.keepers) else None
+        return snapshot if all(self._keepers(snapshot, v) for v in snapshot.keepers) else None
 
     @property
     def committing_step(self) -> int:
@@ -110,18 +110,18 @@ class Marks(Snapshots[Mark]):
 
     def gone(self) -> bool:
         """Whether a state of the newest mark is lost: none of its keepers is connected or may reconnect."""
-        mark, lost = self.newest, self._effects.nodes.is_lost
-        return mark is None or any(
-            all(lost(k.peer, k.incarnation) for k in keepers) for keepers in mark.keepers.values()
+        snapshot, lost = self.newest, self._effects.nodes.is_lost
+        return snapshot is None or any(
+            all(lost(k.peer, k.incarnation) for k in keepers) for keepers in snapshot.keepers.values()
         )
 
     async def choose_base(self) -> Base:
         """The newest step whose states are all available: that of the newest commit or of a mark, whose manifest is then
         stored."""
-        while (mark := self.base()) is not None:
+        while (snapshot := self.base()) is not None:
             previous = self._log.state.newest()
-            states = {v: state for v, state in self._states(mark).items() if state is not None}
-            base = await self._commits.write(mark.step, states)
+            states = {v: state for v, state in self._states(snapshot).items() if state is not None}
+            base = await self._commits.write(snapshot.step, states)
             while self._log.appending:  # That entry comes first, and may invalidate the commit.
                 await self._log.outcome()
             if self._log.state.newest() == previous:
@@ -129,52 +129,54 @@ class Marks(Snapshots[Mark]):
             # The manifest refers to a commit that is not the newest one any more.
         return self._log.state.newest()
 
-    def _keepers(self, mark: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
+    def _keepers(self, snapshot: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
         """Those that are here, with their current addresses."""
-        return [self._effects.nodes.neighbour(k.peer) for k in mark.keepers[vnode] if self._is_here(k)]
+        return [self._effects.nodes.neighbour(k.peer) for k in snapshot.keepers[vnode] if self._is_here(k)]
 
     def _is_here(self, keeper: m.Neighbour) -> bool:
         node = self._effects.nodes.usable(keeper.peer)
         return node is not None and node.descriptor.incarnation == keeper.incarnation
 
-    def _states(self, mark: RestorePoint | Mark) -> dict[VNodeId, StoredState | None]:
+    def _states(self, snapshot: RestorePoint | PeerSnapshot) -> dict[VNodeId, StoredState | None]:
         """Those that never change are those of the newest commit."""
-        return self._commits.states(self._log.state.newest().manifest) | {v: mark.states[v] for v in mark.keepers}
+        return self._commits.states(self._log.state.newest().manifest) | {
+            v: snapshot.states[v] for v in snapshot.keepers
+        }
 
     def holders(self) -> dict[VNodeId, m.Neighbour]:
         """Choose the keepers from which hosts read the base, if it is the newest mark, and send them this owner's token.
         Tickets must follow."""
-        mark, state = self.newest, self._log.state
-        if mark is None or mark.step != state.base.step or not state.on_pnodes():
+        snapshot, state = self.newest, self._log.state
+        if snapshot is None or snapshot.step != state.base.step or not state.on_pnodes():
             return {}
         found = {}
-        for vnode in mark.keepers:
+        for vnode in snapshot.keepers:
             host = state.placement[vnode].peer
-            keepers = self._keepers(mark, vnode) or list(mark.keepers[vnode])
+            keepers = self._keepers(snapshot, vnode) or list(snapshot.keepers[vnode])
             # A leaving PNode may end at any moment, and one that did not answer may have ended.
             keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
             found[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
         # The keepers of a previous owner's mark know its token. Send the new one only when tickets with it follow: hosts
         # that already have tickets use the old one, and PNodes accept two tokens.
-        for peer in sorted({holder.peer for holder in found.values()} - self.guards):
+        for peer in sorted({holder.peer for holder in found.values()} - self.replica_holders):
             self.admit(peer)
         return found
 
     def drop_keeper(self, vnode: VNodeId, keeper: m.Neighbour) -> None:
         """A state could not be read from ``keeper``: use another keeper, if there is one."""
         self._effects.nodes.doubt(keeper.peer)
-        mark = self.newest
-        if mark is not None and vnode in mark.keepers:
-            mark.keepers[vnode] = tuple(k for k in mark.keepers[vnode] if k.peer != keeper.peer)
+        snapshot = self.newest
+        if snapshot is not None and vnode in snapshot.keepers:
+            snapshot.keepers[vnode] = tuple(k for k in snapshot.keepers[vnode] if k.peer != keeper.peer)
 
     def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
         """The keepers to log with a placement whose base is the newest mark; empty for another base."""
-        mark = self.newest
-        if mark is None or base.manifest is None or base.step != mark.step or base == self._log.state.newest():
+        snapshot = self.newest
+        if snapshot is None or base.manifest is None or base.step != snapshot.step or base == self._log.state.newest():
             return {}
         return {
             v: tuple(Keeper(peer=k.peer, incarnation=k.incarnation, addresses=k.addresses) for k in keepers)
-            for v, keepers in mark.keepers.items()
+            for v, keepers in snapshot.keepers.items()
         }
 
     def recall(self) -> None:
@@ -213,7 +215,7 @@ class Marks(Snapshots[Mark]):
         """Called when a placement starts. A mark of the previous placement that is in progress is dropped."""
         self._current = None
         self.release()
-        self._pace.saved(self._effects.now, 0.0)
+        self._save_interval.saved(self._effects.now, 0.0)
 
     def end(self) -> None:
         """Called when another orchestrator owns the session."""
@@ -222,18 +224,18 @@ class Marks(Snapshots[Mark]):
 
     def release(self) -> None:
         """Nothing waits for a mark."""
-        self.wanted = self._untimed = False
+        self.wanted = self._deadline_pending = False
         self._hold = 0
         self.heir, self.stop_s = None, self._effects.limits.move_patience_s
 
-    def let_go(self) -> None:
+    def release_keepers(self) -> None:
         """Called when the session has ended: release all keepers."""
-        for peer in sorted(self.guards):
+        for peer in sorted(self.replica_holders):
             self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.state.epoch, step=0))
 
     def lost(self) -> None:
         """Record the loss of a host. The more losses, the more often marks are taken."""
-        self._pace.lost()
+        self._save_interval.lost()
 
     # --- when -----------------------------------------------------------------------------------------------
 
@@ -253,7 +255,7 @@ class Marks(Snapshots[Mark]):
         if not (stored or self.wanted) and (
             self._log.state.two_updaters
             or self._checkpoints.due(step)
-            or not self._pace.due(self._effects.now, urgent=self.urgent(step))
+            or not self._save_interval.due(self._effects.now, urgent=self.urgent(step))
         ):
             return True
         taken = not stored and self._take(step)
@@ -265,14 +267,14 @@ class Marks(Snapshots[Mark]):
         """Open nothing beyond ``step`` until the move, for a limited time."""
         self._hold = step
         # A step with contributors can take longer than a session may stop.
-        self._untimed = self._log.state.contributed
-        if not self._untimed:
+        self._deadline_pending = self._log.state.contributed
+        if not self._deadline_pending:
             self._limit_stop(step)
 
     def step_done(self) -> None:
-        steps = self._training.steps
-        if self._untimed and steps is not None and 0 < self._hold <= steps.done_step:
-            self._untimed = False
+        steps = self._owner.steps
+        if self._deadline_pending and steps is not None and 0 < self._hold <= steps.done_step:
+            self._deadline_pending = False
             self._limit_stop(self._hold)
         super().step_done()
 
@@ -280,10 +282,10 @@ class Marks(Snapshots[Mark]):
         instance = self._log.state.instance
 
         def give_up_move() -> None:
-            if self._hold == step and self._log.state.instance == instance and self._training.running:
+            if self._hold == step and self._log.state.instance == instance and self._owner.running:
                 self._effects.emit("move_given_up", self._id, {"step": step})
                 self.release()
-                self._training.go_on()
+                self._owner.advance()
 
         self._effects.after(self.stop_s, give_up_move)
 
@@ -291,45 +293,45 @@ class Marks(Snapshots[Mark]):
 
     def _take(self, step: int) -> bool:
         """Start a mark. False if no other PNode can keep it."""
-        hosts, nodes, spots = self._training.hosts(), self._effects.nodes, self._log.state.placement
+        hosts, nodes, spots = self._owner.hosts(), self._effects.nodes, self._log.state.placement
         if any(nodes.usable(peer) is None for peer in hosts):
             return False
-        guards = {}
+        holders = {}
         for peer in hosts:
-            guard = self._guard_of(peer)
-            if guard is None:
+            holder = self._choose_holder(peer)
+            if holder is None:
                 return False
-            guards[peer] = nodes.neighbour(guard)
-        for peer in sorted({*(guard.peer for guard in guards.values()), *hosts}):
+            holders[peer] = nodes.neighbour(holder)
+        for peer in sorted({*(holder.peer for holder in holders.values()), *hosts}):
             self.admit(peer)
-        mark = Mark(
+        snapshot = PeerSnapshot(
             step=step,
-            keepers={v: (nodes.neighbour(spots[v].peer), guards[spots[v].peer]) for v in self._vnodes},
-            guards=guards,
+            keepers={v: (nodes.neighbour(spots[v].peer), holders[spots[v].peer]) for v in self._vnodes},
+            replica_holders=holders,
             waiting={spots[v].peer for v in self._vnodes},
             asked_at=self._effects.now,
         )
-        self._begin(mark)
+        self._begin(snapshot)
 
         def give_up() -> None:
-            if self._current is mark:
-                missing = {spots[v].peer for v in self._vnodes if v not in mark.states}
+            if self._current is snapshot:
+                missing = {spots[v].peer for v in self._vnodes if v not in snapshot.states}
                 self._fail(
                     f"it was not complete in time: {', '.join(sorted(missing)) or 'its step was not done'}", missing
                 )
 
-        self._effects.after(self._patience_s(mark), give_up)
+        self._effects.after(self._patience_s(snapshot), give_up)
         return True
 
-    def _patience_s(self, mark: Mark) -> float:
+    def _patience_s(self, snapshot: PeerSnapshot) -> float:
         """The time that the uploads of a mark may take. Those to one guard share its line."""
-        sizes = dict.fromkeys((guard.peer for guard in mark.guards.values()), 0)
+        sizes = dict.fromkeys((holder.peer for holder in snapshot.replica_holders.values()), 0)
         for vnode, size in self._bytes.items():
-            sizes[mark.keepers[vnode][1].peer] += size
+            sizes[snapshot.keepers[vnode][1].peer] += size
         limits = self._effects.limits
         return limits.mark_patience_s + max(sizes.values(), default=0) / limits.upload_least_bytes_per_s
 
-    def _guard_of(self, host: PeerId) -> PeerId | None:
+    def _choose_holder(self, host: PeerId) -> PeerId | None:
         """The next PNode after ``host`` that can keep its states, on another machine if possible. For a move it may be
         ``host`` itself, because nothing has been lost."""
         effects, here = self._effects, self._effects.nodes[host].capabilities.hostname
@@ -339,7 +341,7 @@ class Marks(Snapshots[Mark]):
             if node.available
             and node.descriptor.addresses
             and peer != host
-            and self._distrusted.get(peer, effects.now) <= effects.now
+            and self._avoid_until.get(peer, effects.now) <= effects.now
         ]
         ring.sort(key=lambda peer: (effects.nodes[peer].capabilities.hostname == here, peer < host, peer))
         if ring:
@@ -348,17 +350,17 @@ class Marks(Snapshots[Mark]):
 
     def admit(self, peer: PeerId) -> None:
         """Let others read what this PNode keeps of the session."""
-        self.guards.add(peer)
+        self.replica_holders.add(peer)
         state = self._log.state
         self._effects.send(
             peer, m.Guard(session=self._id, epoch=state.epoch, token=self.token, authority=state.authority)
         )
 
-    def _destination(self, peer: PeerId, snapshot: Mark) -> tuple[str, tuple[m.Neighbour, ...]]:
-        return self.token, (snapshot.guards[peer],)
+    def _destination(self, peer: PeerId, snapshot: PeerSnapshot) -> tuple[str, tuple[m.Neighbour, ...]]:
+        return self.token, (snapshot.replica_holders[peer],)
 
     def repeat_to(self, peer: PeerId) -> None:
-        if peer in self.guards:
+        if peer in self.replica_holders:
             self.admit(peer)
         super().repeat_to(peer)
 
@@ -367,32 +369,34 @@ class Marks(Snapshots[Mark]):
 
     def _fail(self, reason: str, hosts: set[PeerId]) -> None:
         """Give up the mark. ``hosts``: those whose guards have not kept it; these guards are not used for some time."""
-        mark, effects = self._current, self._effects
-        assert mark is not None
-        effects.emit("mark_failed", self._id, {"step": mark.step, "reason": reason})
-        for host in hosts & mark.guards.keys():
-            self._distrusted[mark.guards[host].peer] = Instant(effects.now + effects.limits.guard_distrust_s)
+        snapshot, effects = self._current, self._effects
+        assert snapshot is not None
+        effects.emit("mark_failed", self._id, {"step": snapshot.step, "reason": reason})
+        for host in hosts & snapshot.replica_holders.keys():
+            self._avoid_until[snapshot.replica_holders[host].peer] = Instant(
+                effects.now + effects.limits.guard_distrust_s
+            )
         self._abandon(reason)
 
     def _abandon(self, reason: str) -> None:
-        mark, self._current = self._current, None
-        assert mark is not None
+        snapshot, self._current = self._current, None
+        assert snapshot is not None
         self.release()
-        for peer in sorted(self._training.hosts()):
-            self._send_abandoned(peer, mark.step)
+        for peer in sorted(self._owner.hosts()):
+            self._send_abandoned(peer, snapshot.step)
         limits, now = self._effects.limits, self._effects.now
         # A mark that was too slow has used the links, and the next one may be just as slow.
-        took_s = now - mark.asked_at
-        self._pace.put_off(
+        took_s = now - snapshot.asked_at
+        self._save_interval.put_off(
             Instant(now + max(limits.mark_retry_s, limits.mark_cost_factor * took_s)),
             Instant(now + max(limits.mark_retry_s, limits.mark_urgent_factor * took_s)),
         )
-        self._training.go_on()
+        self._owner.advance()
 
     def node_lost(self, peer: PeerId) -> None:
         """If a keeper without VNodes is lost, the mark can never be complete."""
-        mark = self._current
-        if mark is not None and any(k.peer == peer for keepers in mark.keepers.values() for k in keepers):
+        snapshot = self._current
+        if snapshot is not None and any(k.peer == peer for keepers in snapshot.keepers.values() for k in keepers):
             self._abandon(f"PNode {peer} is lost")
 
     def stored(self, peer: PeerId, message: m.Stored) -> bool:
@@ -400,33 +404,38 @@ class Marks(Snapshots[Mark]):
         if not self._is_current(message) or message.step == self.committing_step:
             return False  # A mark of the same step as the commit was taken before the last placement.
         if self.newest is not None and self.newest.step == message.step:
-            self._send_marked(peer, self.newest)
+            self._announce(peer, self.newest)
             return True
-        mark = self._current
-        if mark is None or mark.step != message.step or peer not in mark.guards or message.vnode not in self._vnodes:
+        snapshot = self._current
+        if (
+            snapshot is None
+            or snapshot.step != message.step
+            or peer not in snapshot.replica_holders
+            or message.vnode not in self._vnodes
+        ):
             return False
-        self._add(mark, message)
+        self._add(snapshot, message)
         return True
 
-    def _complete(self, snapshot: Mark) -> None:
+    def _complete(self, snapshot: PeerSnapshot) -> None:
         self._current = None
-        self.newest = mark = RestorePoint(step=snapshot.step, states=self._states(snapshot), keepers=snapshot.keepers)
-        self.on_kept(mark)
-        for peer in sorted({*self.guards, *self._training.hosts()}):
-            self._send_marked(peer, mark)
+        self.newest = point = RestorePoint(step=snapshot.step, states=self._states(snapshot), keepers=snapshot.keepers)
+        self.on_kept(point)
+        for peer in sorted({*self.replica_holders, *self._owner.hosts()}):
+            self._announce(peer, point)
         took_s = self._effects.now - snapshot.done_at
-        self._pace.saved(self._effects.now, max(took_s, self._effects.limits.mark_cost_s))
-        self._training.place_if_needed()
+        self._save_interval.saved(self._effects.now, max(took_s, self._effects.limits.mark_cost_s))
+        self._owner.place_if_needed()
 
-    def _send_marked(self, peer: PeerId, mark: RestorePoint) -> None:
+    def _announce(self, peer: PeerId, snapshot: RestorePoint) -> None:
         kept = {
             state.sha256
-            for each in (mark, self._current)
+            for each in (snapshot, self._current)
             if each is not None
             for vnode, keepers in each.keepers.items()
             if (state := each.states.get(vnode)) is not None and any(k.peer == peer for k in keepers)
         } | set(self.needed(peer))
         self._effects.send(
             peer,
-            m.Marked(session=self._id, epoch=self._log.state.epoch, step=mark.step, keep=tuple(sorted(kept))),
+            m.Marked(session=self._id, epoch=self._log.state.epoch, step=snapshot.step, keep=tuple(sorted(kept))),
         )

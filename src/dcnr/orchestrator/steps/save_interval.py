@@ -7,7 +7,7 @@ import math
 from dcnr.machine import Instant
 
 
-class Pace:
+class SaveInterval:
     """Decides when the next save is worth its cost: after sqrt(2 C M), where C is the duration of the last save and M the
     observed mean time between losses (J. W. Young, "A first order approximation to the optimum checkpoint interval",
     1974). Before the first loss, one per ``prior_s`` is assumed."""

@@ -23,7 +23,7 @@ from dcnr.session.checkpoint import StoredState
 from dcnr.session.recipe import Recipe
 
 
-class Training(Protocol):
+class SnapshotOwner(Protocol):
     """The interface of the session whose states are copied."""
 
     steps: StepMachine | None
@@ -42,7 +42,7 @@ class Training(Protocol):
 
     def emit(self, event: events.SessionEvent) -> None: ...
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Open microbatches again: nothing waits for a snapshot any more."""
 
     @property
@@ -79,7 +79,7 @@ class Snapshots(ABC, Generic[S]):
         log: SessionLog,
         id: SessionId,
         commits: Commits,
-        training: Training,
+        training: SnapshotOwner,
         vnodes: Collection[VNodeId],
     ) -> None:
         self.wanted = False
@@ -88,7 +88,7 @@ class Snapshots(ABC, Generic[S]):
         self._log = log
         self._id = id
         self._commits = commits
-        self._training = training
+        self._owner = training
         self._vnodes = vnodes
         self._current: S | None = None
         self._hold = 0
@@ -133,10 +133,10 @@ class Snapshots(ABC, Generic[S]):
             self._request(peer, snapshot)
 
     def _request(self, peer: PeerId, snapshot: S) -> None:
-        token, guard = self._destination(peer, snapshot)
+        token, holder = self._destination(peer, snapshot)
         epoch = self._log.state.epoch
         self._effects.send(
-            peer, m.SnapshotAt(session=self._id, epoch=epoch, step=snapshot.step, token=token, guard=guard)
+            peer, m.SnapshotAt(session=self._id, epoch=epoch, step=snapshot.step, token=token, guard=holder)
         )
 
     @abstractmethod
@@ -155,7 +155,7 @@ class Snapshots(ABC, Generic[S]):
             return False
         if answer.accepted:
             current.waiting.discard(peer)
-            self._training.go_on()
+            self._owner.advance()
         else:
             self._abandon(f"{peer}: {answer.reason}")
         return True
@@ -180,7 +180,7 @@ class Snapshots(ABC, Generic[S]):
 
     def _is_current(self, message: m.Stored) -> bool:
         """Whether a state is of the current placement."""
-        return message.instance == self._log.state.instance and self._training.active
+        return message.instance == self._log.state.instance and self._owner.active
 
     def _add(self, snapshot: S, message: m.Stored) -> None:
         """A state is stored."""
@@ -194,8 +194,8 @@ class Snapshots(ABC, Generic[S]):
 
     def step_done(self) -> None:
         """Steps or uploads have finished: check whether the snapshot is complete."""
-        current, steps = self._current, self._training.steps
-        if current is None or steps is None or steps.done_step < current.step or not self._training.running:
+        current, steps = self._current, self._owner.steps
+        if current is None or steps is None or steps.done_step < current.step or not self._owner.running:
             return
         current.done_at = min(current.done_at, self._effects.now)
         if all(v in current.states for v in self._vnodes):

@@ -13,7 +13,7 @@ from dcnr.session.recipe import Recipe, grad_scale, root_mean_square, step_loss
 
 
 @dataclass(slots=True, kw_only=True)
-class _Step:
+class _StepReports:
     losses: dict[tuple[int, int], float] = field(default_factory=dict)
     """(cost's position, microbatch) to loss."""
     squares: dict[VNodeId, float] = field(default_factory=dict)
@@ -97,7 +97,7 @@ class StepMachine:
         self._of_weights = frozenset(m.name for m in self._metrics if m.name not in self._elements)
         self._open: dict[tuple[int, int], set[int]] = {}
         self._next = (base_step + 1, 0)
-        self._steps: dict[int, _Step] = {}
+        self._steps: dict[int, _StepReports] = {}
 
     # --- opening --------------------------------------------------------------------------------------------
 
@@ -151,10 +151,10 @@ class StepMachine:
         """(step, microbatch) that not every segment has finished, ascending."""
         return sorted(self._open)
 
-    def _step(self, step: int) -> _Step:
-        return self._steps.setdefault(step, _Step())
+    def _step(self, step: int) -> _StepReports:
+        return self._steps.setdefault(step, _StepReports())
 
-    def _known(self, step: int) -> _Step | None:
+    def _known(self, step: int) -> _StepReports | None:
         """The step's bookkeeping; ``None`` for a step that is over or was never opened, whose reports are ignored."""
         return self._steps.get(step)
 
@@ -261,7 +261,7 @@ class StepMachine:
 
     def loss_of(self, step: int, said: Iterable[Loss]) -> float | None:
         """The loss of a step, from the reported losses of its microbatches. ``None`` = some are missing."""
-        whole = _Step()
+        whole = _StepReports()
         for loss in said:
             if loss.step == step and loss.vnode in self._costs:
                 whole.losses[(self._costs[loss.vnode][0], loss.microbatch)] = loss.loss
@@ -332,7 +332,7 @@ class StepMachine:
             )
         return finished
 
-    def _measured(self, step: _Step) -> dict[str, float]:
+    def _measured(self, step: _StepReports) -> dict[str, float]:
         found = step.metrics | {
             name: root_mean_square(
                 [step.squares_of[(name, microbatch)] for microbatch in range(self.recipe.microbatches)], elements
@@ -342,7 +342,7 @@ class StepMachine:
         values = ((metric.name, found.get(metric.name, math.nan)) for metric in self._metrics)
         return {name: value for name, value in values if math.isfinite(value)}
 
-    def _total(self, step: _Step) -> float:
+    def _total(self, step: _StepReports) -> float:
         microbatches = range(self.recipe.microbatches)
         return step_loss(
             [[step.losses[(c, m)] for m in microbatches] for c in range(len(self._weights))], self._weights

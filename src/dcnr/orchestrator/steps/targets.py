@@ -17,9 +17,9 @@ from dcnr.protocol import messages as m
 from dcnr.session.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 from dcnr.session.record import Record
 
-Part = tuple[str, int, str]
+CountKey = tuple[str, int, str]
 """Column, ``ignore_index``, split."""
-Ignored = Mapping[Part, bytes]
+Ignored = Mapping[CountKey, bytes]
 """Number of ignored positions in each row: uint32, little endian."""
 
 _CODES = {"int64": "q", "uint16": "H", "uint32": "I"}
@@ -44,7 +44,7 @@ class Targets:
             for cost, target in zip(definition.costs, network.cost_targets(), strict=True)
         )
 
-    def _left_out(self, part: Part, rows: Sequence[int]) -> int:
+    def _left_out(self, part: CountKey, rows: Sequence[int]) -> int:
         counts = self._ignored.get(part)
         return 0 if counts is None else sum(struct.unpack_from("<I", counts, 4 * row)[0] for row in rows)
 
@@ -86,21 +86,21 @@ class _Counter:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Reading:
+class _ShardRead:
     """A shard to read. ``counter``: the shard is a target column; ``None``: it has the dataset's own counts of -100."""
 
-    part: Part
+    part: CountKey
     shard: Shard
     counter: _Counter | None
 
 
-def _readings(network: Network, manifest: Manifest, context: int) -> Iterator[_Reading]:
+def _shard_reads(network: Network, manifest: Manifest, context: int) -> Iterator[_ShardRead]:
     counted = {entry.column: {"train": entry.train, "validation": entry.validation} for entry in manifest.ignored}
     for column, value in sorted({(cost.target, _ignored_by(network, cost)) for cost in network.definition.costs}):
         for split in ("train", "validation"):
             if value == IGNORED_TARGET:
                 for shard in counted.get(column, {}).get(split, ()):
-                    yield _Reading(part=(column, value, split), shard=shard, counter=None)
+                    yield _ShardRead(part=(column, value, split), shard=shard, counter=None)
                 continue
             # Text has one column: its targets are all tokens except the first.
             index = 0 if context else [c.name for c in manifest.stored].index(column)
@@ -108,7 +108,7 @@ def _readings(network: Network, manifest: Manifest, context: int) -> Iterator[_R
             elements = context or math.prod(stored.shape)
             counter = _Counter(value, elements, _CODES[stored.dtype], int(context > 0 and column == "targets"))
             for shard in manifest.split(split).shards[index]:
-                yield _Reading(part=(column, value, split), shard=shard, counter=counter)
+                yield _ShardRead(part=(column, value, split), shard=shard, counter=counter)
 
 
 async def load_targets(effects: Effects, network: Network, record: Record) -> Targets:
@@ -117,7 +117,7 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
     A dataset has the counts of -100. For a cost that ignores another value, its target column is read, one shard at a time,
     and counted here. Raises :class:`InvalidData`.
     """
-    found: dict[Part, bytes] = {}
+    found: dict[CountKey, bytes] = {}
     if record.valid_targets_per_row >= 0:
         return Targets(found)
     try:
@@ -132,7 +132,7 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
                 f"{cost.node_id} ignores targets of {value}, which cannot be counted in a table on another server: copy "
                 f"its rows with `dcnr data add --copy`, or mark ignored targets with {IGNORED_TARGET}"
             )
-    for reading in _readings(network, manifest, record.context):
+    for reading in _shard_reads(network, manifest, record.context):
         key = shard_key(reading.shard.sha256)
         data = await effects.read(key)
         if data is None or hashlib.sha256(data).hexdigest() != reading.shard.sha256:

@@ -75,7 +75,7 @@ class _Audit:
 
 
 class Checks:
-    """See the module's docstring. Every change is followed by :meth:`go_on`."""
+    """See the module's docstring. Every change is followed by :meth:`advance`."""
 
     def __init__(self, owner: Owner, step: Step, work: StepWork, strangers: Strangers, orders: Orders) -> None:
         self._owner, self._step, self._work, self._strangers, self._orders = owner, step, work, strangers, orders
@@ -137,7 +137,7 @@ class Checks:
         else:
             self._work.void(microbatches)
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Draw when all sums are signed, and let the audits see what has changed."""
         if not self.busy:
             return

@@ -42,9 +42,13 @@ class Audits:
         self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
-        marks = context.marks
-        marks.on_kept, marks.needed, marks.urgent = intervals.kept, intervals.states_of, intervals.is_full
-        marks.keeps_commit(
+        peer_snapshots = context.peer_snapshots
+        peer_snapshots.on_kept, peer_snapshots.needed, peer_snapshots.urgent = (
+            intervals.kept,
+            intervals.states_of,
+            intervals.is_full,
+        )
+        peer_snapshots.keeps_commit(
             lambda step: any(base.step == step for base in intervals.bases()) or context.session.keeps(step)
         )
 
@@ -169,7 +173,7 @@ class Audits:
     async def _audit(self, interval: Interval, signed: IntervalReceipts) -> None:
         """Audit the hosts that are drawn, one after another, so that a few PNodes can audit each other."""
         for peer in sorted(interval.hosts):
-            self._context.marks.admit(peer)
+            self._context.peer_snapshots.admit(peer)
         accounts = self._accounts(interval, signed)
         draws = await self._auditors.draws.draw(signed)
         if not interval.withdrawn and not self._intervals.ended:

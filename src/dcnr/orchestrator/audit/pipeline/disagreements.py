@@ -85,7 +85,7 @@ class Disagreements:
     async def _compute_again(self, interval: Interval, ours: Outcome, theirs: Outcome) -> PeerId:
         """Other PNodes compute the step that a host and its twin have computed from the same tensors."""
         auditors, host, twin, placement = self._auditors, ours.auditor, theirs.auditor, self._placement
-        self._context.marks.admit(host)
+        self._context.peer_snapshots.admit(host)
         signed = self._intervals.receipts_of(interval, (host, twin))
         neighbour = self._effects.nodes.neighbour(host)
         audit = self._verdicts.audit(interval, neighbour, ours.accounts, ours.receipts, ())

@@ -34,7 +34,7 @@ class Intervals:
         self._context = context
         self._effects = context.effects
         self._log = context.log
-        self._marks = context.marks
+        self._peer_snapshots = context.peer_snapshots
         self._checks = checks
         self._added = added
         self._commits: Sequence[RestorePoint] = ()
@@ -204,7 +204,7 @@ class Intervals:
         interval.before = _of_step(interval.receipts, interval.base.step)
         # A commit may be complete much later than marks of later steps.
         if interval.receipts is self._receipts and interval.reporter is None:
-            self._forget(interval.kept.step, but=self._marks.committing_step)
+            self._forget(interval.kept.step, but=self._peer_snapshots.committing_step)
         return interval, receipts
 
     def settle(self, step: int, hosts: Collection[PeerId]) -> None:
@@ -251,7 +251,7 @@ class Intervals:
         """Whether the state after this step has to be kept, because the interval would become too long for an audit otherwise."""
         if self.base is None or self._step_bytes > self._kept_bytes:
             return False
-        after = max(self.base.step, self._marks.committing_step)
+        after = max(self.base.step, self._peer_snapshots.committing_step)
         return self._step_bytes * (step + 1 - after) > self._kept_bytes
 
     def _received_bytes(self) -> int:

@@ -106,7 +106,7 @@ class Twins:
         self._agreed = dict.fromkeys(self.pairs, base_step)
         self._agreed_at = dict.fromkeys(self.pairs, self._effects.now)
 
-    def go_on_from(self, done_step: int) -> None:
+    def resume_from(self, done_step: int) -> None:
         """The session was taken over. Hosts and twins repeat what they have signed of the steps that are not settled."""
         for host in self.pairs:
             first = min((step for peer, step in self._accounts if peer == host), default=done_step + 1)
@@ -142,7 +142,7 @@ class Twins:
             self.lost(peer)
         elif isinstance(message, m.Done) and steps is not None and steps.host(message.segment) == host:
             steps.mirrored(message.segment, message.step, message.microbatch)
-            self._session.go_on()
+            self._session.advance()
         return True
 
     def receipt(self, peer: PeerId, step: int, account: Account) -> None:
@@ -246,4 +246,4 @@ class Twins:
             steps.unmirror(host, by)
         self._session.replaced(lost)
         self._session.confirmed()
-        self._session.go_on()
+        self._session.advance()

@@ -50,7 +50,7 @@ class Verdicts:
             # asked if nobody else has them. Whoever reads them checks their hashes.
             others = [keeper for keeper in reversed(keepers) if keeper.peer != host.peer]
             own = [keeper for keeper in keepers if keeper.peer == host.peer]
-            held[vnode] = tuple(keeper for keeper in (*others, *own) if keeper.addresses), context.marks.token
+            held[vnode] = tuple(keeper for keeper in (*others, *own) if keeper.addresses), context.peer_snapshots.token
         state, record = replace(interval.state, base=Base(step=base.step)), context.record()
         return Audit(
             interval=interval,
@@ -60,7 +60,7 @@ class Verdicts:
             ticket=tickets(context.effects, context.id, record, context.written, state, host.peer, base.states, held),
             segments=sum(segment.host == host.peer for segment in context.segments(state)),
             microbatches=record.recipe.microbatches,
-            token=context.marks.token,
+            token=context.peer_snapshots.token,
             took_s=interval.step_s * len(accounts),
             draws=draws,
         )

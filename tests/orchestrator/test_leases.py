@@ -11,7 +11,7 @@ from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList, StoreListed
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.ownership.leases import PREFIX, ROUNDS, Beats, beat_key
+from dcnr.orchestrator.ownership.leases import PREFIX, ROUNDS, Leases, lease_key
 from dcnr.session.log import Author
 
 LIMITS = Limits(lease_s=3.0)
@@ -25,18 +25,18 @@ def hint(counter: int, boot: int = 1, sessions: tuple[str, ...] = ()) -> bytes:
 
 
 class Observer:
-    """One orchestrator's :class:`Beats`; ``hints`` is what the store holds of the others."""
+    """One orchestrator's :class:`Leases`; ``hints`` is what the store holds of the others."""
 
     def __init__(self, seed: int = 1) -> None:
         me = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="m"))
         self.effects = Effects(author=me, secret=b"0" * 32, limits=LIMITS)
         self.told: list[frozenset[SessionId]] = []
-        self.beats = Beats(effects=self.effects, seed=seed, addresses=("me:1",), after_round=self.told.append)
+        self.leases = Leases(effects=self.effects, seed=seed, addresses=("me:1",), after_round=self.told.append)
         self.hints: dict[PeerId, bytes] = {}
         self.written: list[bytes] = []
         self.lists = self.reads = True
         """Whether the store lists, and gives."""
-        self.beats.go_round()
+        self.leases.poll()
         self._settle()
 
     def _settle(self) -> None:
@@ -44,7 +44,7 @@ class Observer:
             effect: Any = self.effects.out.pop(0)
             match effect:
                 case StoreList(id=id) if self.lists:
-                    self.effects.answer(id, StoreListed(id=id, keys=tuple(beat_key(peer) for peer in self.hints)))
+                    self.effects.answer(id, StoreListed(id=id, keys=tuple(lease_key(peer) for peer in self.hints)))
                 case StoreGet(id=id, key=key) if self.reads:
                     peer = PeerId(key.removeprefix(PREFIX).split("/")[0])
                     self.effects.answer(id, StoreGot(id=id, data=self.hints.get(peer)))
@@ -68,7 +68,7 @@ class Observer:
 
 def rounds_until_expired(observer: Observer) -> int:
     for count in range(50):
-        if observer.beats.expired(OTHER, 0.0):
+        if observer.leases.expired(OTHER, 0.0):
             return count
         observer.round()
     raise AssertionError("it never expires")
@@ -83,9 +83,9 @@ def test_a_hint_is_written_as_often_as_was_promised_and_never_twice_the_same() -
 def test_an_orchestrator_that_renews_its_hint_is_alive() -> None:
     observer = Observer()
     observer.sees_alive(20)
-    assert not observer.beats.expired(OTHER, 0.0)
-    assert observer.beats.others() == ("other:1",)
-    assert observer.beats.addresses(OTHER) == ("other:1",)
+    assert not observer.leases.expired(OTHER, 0.0)
+    assert observer.leases.others() == ("other:1",)
+    assert observer.leases.addresses(OTHER) == ("other:1",)
 
 
 def test_a_hint_that_is_unchanged_for_a_lease_is_expired_and_not_before() -> None:
@@ -93,17 +93,17 @@ def test_a_hint_that_is_unchanged_for_a_lease_is_expired_and_not_before() -> Non
     observer.sees_alive(3)
     # It was seen to change just now; the jitter is at most one pause.
     assert ROUNDS <= rounds_until_expired(observer) <= ROUNDS + 1
-    assert observer.beats.others() == ()
+    assert observer.leases.others() == ()
 
 
 def test_patience_comes_on_top() -> None:
     observer = Observer()
     observer.sees_alive(3)
     observer.round(ROUNDS + 1)
-    assert observer.beats.expired(OTHER, 0.0)
-    assert not observer.beats.expired(OTHER, 2 * PAUSE_S)
+    assert observer.leases.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 2 * PAUSE_S)
     observer.round(2)
-    assert observer.beats.expired(OTHER, 2 * PAUSE_S)
+    assert observer.leases.expired(OTHER, 2 * PAUSE_S)
 
 
 def test_a_new_hint_starts_the_count_anew() -> None:
@@ -112,7 +112,7 @@ def test_a_new_hint_starts_the_count_anew() -> None:
     observer.round(ROUNDS - 1)
     observer.sees_alive(1)
     observer.round(ROUNDS - 1)
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
 
 
 def test_a_new_start_with_the_same_counter_is_a_sign_of_life() -> None:
@@ -121,7 +121,7 @@ def test_a_new_start_with_the_same_counter_is_a_sign_of_life() -> None:
     observer.round(ROUNDS)
     observer.hints[OTHER] = hint(7, boot=2)
     observer.round(ROUNDS - 1)
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
 
 
 @pytest.mark.parametrize("what", ["lists", "reads"])
@@ -132,25 +132,25 @@ def test_time_in_which_nothing_could_be_read_condemns_nobody(what: str) -> None:
     observer.round(100)
     setattr(observer, what, True)
     observer.round()  # The other was away as well, and has not written yet.
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
     observer.sees_alive(1)
     observer.round(ROUNDS - 1)
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
 
 
 def test_time_in_which_this_process_was_paused_condemns_nobody() -> None:
     observer = Observer()
     observer.sees_alive(3)
     observer.round(after_s=1000.0)
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
 
 
 def test_an_orchestrator_that_acts_is_alive_whatever_its_hint_says() -> None:
     observer = Observer()
     observer.sees_alive(1)
     observer.round(ROUNDS + 1)
-    observer.beats.watch_anew(OTHER)
-    assert not observer.beats.expired(OTHER, 0.0)
+    observer.leases.reset_expiry(OTHER)
+    assert not observer.leases.expired(OTHER, 0.0)
     assert rounds_until_expired(observer) >= ROUNDS
 
 
@@ -160,10 +160,10 @@ def test_an_owner_without_any_hint_expires_too(alone: bool) -> None:
     observer = Observer()
     if not alone:
         observer.hints[PeerId("third")] = hint(1)
-    assert not observer.beats.expired(OTHER, 0.0)
+    assert not observer.leases.expired(OTHER, 0.0)
     # The first round begins to count, as the first read of a hint does.
     assert ROUNDS + 1 <= rounds_until_expired(observer) <= ROUNDS + 2
-    assert observer.beats.addresses(OTHER) == ()
+    assert observer.leases.addresses(OTHER) == ()
 
 
 NONSENSE = [
@@ -181,12 +181,12 @@ def test_a_hint_that_makes_no_sense_is_as_good_as_none(data: bytes) -> None:
     observer = Observer()
     observer.hints[OTHER] = data
     observer.round()
-    assert observer.beats.others() == ()
+    assert observer.leases.others() == ()
     assert ROUNDS <= rounds_until_expired(observer) <= ROUNDS + 2
 
 
 def test_several_observers_do_not_lose_patience_at_one_moment() -> None:
-    leases = {Observer(seed).beats._lease_s(OTHER) for seed in range(20)}
+    leases = {Observer(seed).leases._lease_s(OTHER) for seed in range(20)}
     assert len(leases) == 20
     assert min(leases) >= LIMITS.lease_s
     assert max(leases) < LIMITS.lease_s + PAUSE_S
@@ -195,8 +195,8 @@ def test_several_observers_do_not_lose_patience_at_one_moment() -> None:
 def test_nobody_condemns_itself() -> None:
     observer = Observer()
     observer.round(50)
-    assert not observer.beats.expired(PeerId("me"), 0.0)
-    assert observer.beats.addresses(PeerId("me")) == ("me:1",)
+    assert not observer.leases.expired(PeerId("me"), 0.0)
+    assert observer.leases.addresses(PeerId("me")) == ("me:1",)
 
 
 def test_every_round_tells_which_sessions_the_others_own() -> None:
