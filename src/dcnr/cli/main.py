@@ -8,9 +8,10 @@ import io
 import os
 import signal
 import sys
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import Annotated, Any, NoReturn
 
 import typer
 import typer.main
@@ -18,6 +19,7 @@ import typer.main
 from dcnr.cli import (
     charter,
     chat,
+    completion,
     config,
     data,
     events,
@@ -42,18 +44,60 @@ from dcnr.cli import (
     up,
 )
 from dcnr.cli.doctor import doctor
+from dcnr.cli.help import use_headings
 from dcnr.cli.layers import Command
 from dcnr.cli.show.output import EXIT_INTERRUPTED, Debug, Verbose, command
 from dcnr.devtools import simulate
 from dcnr.devtools.bench import bench
 from dcnr.devtools.faults import chaos, demo
 
+COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
+    "Get started": {"demo": demo.demo, "up": up.up, "join": join.join},
+    "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
+    "Run inference": {
+        "chat": chat.chat,
+        "generate": generate.generate,
+        "forward": forward.forward,
+        "gateway": gateway.gateway,
+    },
+    "Monitor and diagnose": {
+        "status": status.status,
+        "nodes": nodes.app,
+        "events": events.events,
+        "explain": explain.explain,
+        "doctor": doctor.doctor,
+    },
+    "Operate machines": {
+        "pause": join.pause,
+        "leave": join.leave,
+        "pnode": pnode.pnode,
+        "orchestrator": orchestrator.orchestrator,
+        "store": store.app,
+    },
+    "Govern a community": {"invite": invite.app, "identity": identity.app, "charter": charter.app, "trust": trust.app},
+    "Configure": {"config": config.app, "completion": completion.completion},
+    "Developer tools": {"bench": bench.bench, "simulate": simulate.simulate, "chaos": chaos.chaos},
+}
+"""All commands by heading, in the order of ``dcnr --help``: the daily ones first."""
+
+
+class _OrderedRoot(layers.Root):
+    """Root command with the order of :data:`COMMANDS`. Typer would put all commands that have sub-commands last."""
+
+    def __init__(self, *, commands: dict[str, Command], **settings: Any) -> None:
+        ordered = {name: commands[name] for names in COMMANDS.values() for name in names}
+        super().__init__(commands=ordered | commands, **settings)
+        use_headings(self)
+
+
 app = typer.Typer(
     name="dcnr",
-    cls=layers.Root,
-    help="Train and serve one model together, on machines that may fail at any moment. Start with `dcnr demo`.\n\n"
-    "A model is a graph of VNodes, such as linear layers. Each machine runs a PNode, which hosts some of them.",
-    epilog="Every option can also be set by a variable: DCNR_TRAIN_LR=1e-3 is `dcnr train --lr 1e-3`.",
+    cls=_OrderedRoot,
+    help="Train and serve one model together, on machines that may fail at any moment.\n\n\b\n"
+    "A PNode is the program that offers one machine's compute to a network.\n"
+    "A VNode is one node of a model's graph, such as a layer. PNodes host VNodes.\n"
+    "A session is one training run. An orchestrator assigns its VNodes to PNodes.",
+    epilog="Every option can also be set by a variable: DCNR_TRAIN_LR=1e-3 sets --lr of `dcnr train`.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -61,8 +105,8 @@ app = typer.Typer(
 )
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
+def _version(context: typer.Context, requested: bool) -> None:
+    if requested and not context.resilient_parsing:  # Shell completion parses resiliently.
         from importlib.metadata import version
 
         typer.echo(f"dcnr {version('dcnr')}")
@@ -102,37 +146,13 @@ def top(
     Verbose.on = layers.of_root(context, "verbose")
 
 
-app.command("demo")(demo.demo)
-app.command("up")(up.up)
-app.command("orchestrator")(orchestrator.orchestrator)
-app.command("pnode")(pnode.pnode)
-app.add_typer(invite.app, name="invite")
-app.command("join")(join.join)
-app.command("pause")(join.pause)
-app.command("leave")(join.leave)
-app.add_typer(model.app, name="model")
+for _heading, _commands in COMMANDS.items():
+    for _name, _command in _commands.items():
+        if isinstance(_command, typer.Typer):
+            app.add_typer(_command, name=_name, rich_help_panel=_heading)
+        else:
+            app.command(_name, rich_help_panel=_heading)(_command)
 app.add_typer(model.app, name=layers.FIRST_NAMES["model"], hidden=True)
-app.add_typer(data.app, name="data")
-app.command("train")(train.train)
-app.add_typer(session.app, name="session")
-app.command("forward")(forward.forward)
-app.command("generate")(generate.generate)
-app.command("chat")(chat.chat)
-app.command("gateway")(gateway.gateway)
-app.add_typer(nodes.app, name="nodes")
-app.add_typer(identity.app, name="identity")
-app.add_typer(charter.app, name="charter")
-app.add_typer(trust.app, name="trust")
-app.add_typer(store.app, name="store")
-app.command("plan")(plan.plan)
-app.command("explain")(explain.explain)
-app.command("status")(status.status)
-app.command("events")(events.events)
-app.add_typer(config.app, name="config")
-app.command("doctor")(doctor.doctor)
-app.command("simulate")(simulate.simulate)
-app.command("chaos")(chaos.chaos)
-app.command("bench")(bench.bench)
 
 
 @cache
@@ -147,6 +167,7 @@ def main() -> None:
     # Escape characters that the terminal cannot show (a file name may have another encoding), as standard error does.
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
+    completion.register_shells()
     try:
         parser()()
     except KeyboardInterrupt:

@@ -1,0 +1,35 @@
+"""Layout of ``--help``: options and commands under named headings, as plain text (Typer groups them only with Rich, which is slow).
+
+``rich_help_panel="Heading"`` puts an option or a command under a heading. Headings appear in the order of their first use.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from typing import Any
+
+
+def use_headings(command: Any) -> None:
+    """Makes the help of ``command``, and of all commands below it, show headings."""
+    command.format_options = partial(_write_sections, command)
+    for child in getattr(command, "commands", {}).values():
+        use_headings(child)
+
+
+def _write_sections(command: Any, context: Any, formatter: Any) -> None:
+    commands: dict[str, list[tuple[str, str]]] = {}
+    children = {name: child for name, child in getattr(command, "commands", {}).items() if not child.hidden}
+    for name, child in children.items():
+        # Equal widths align the summaries of all sections. A long summary is wrapped, not cut.
+        row = name.ljust(max(map(len, children))), child.get_short_help_str(sys.maxsize)
+        commands.setdefault(child.rich_help_panel or "Commands", []).append(row)
+    parameters: dict[str, list[tuple[str, str]]] = {"Arguments": []}
+    for parameter in command.get_params(context):
+        if row := parameter.get_help_record(context):
+            default = "Arguments" if parameter.param_type_name == "argument" else "Options"
+            parameters.setdefault(parameter.rich_help_panel or default, []).append(row)
+    for heading, rows in (*commands.items(), *parameters.items()):
+        if rows:
+            with formatter.section(heading):
+                formatter.write_dl(rows)
