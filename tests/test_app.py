@@ -20,7 +20,7 @@ from dcnr.roles.orchestrator import _on_lan, run_orchestrator
 from dcnr.roles.process import listen_on
 from dcnr.runtime.driver import Driver
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:50050", "192.168.1.5:50050", "example.org:50050", "[::]:50050"])

@@ -21,7 +21,7 @@ from dcnr.roles.pnode import run_pnode
 from dcnr.runtime.keys import PrivateKey, open_key
 from dcnr.store.folder import FolderStore
 from dcnr.system.charter_files import seal
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 from dcnr.trust.charter import Charter, id_of
 from tests.trust.test_charter import FIRST, after
 

@@ -26,7 +26,7 @@ from dcnr.errors import UsageError
 from dcnr.ids import Incarnation, PeerId
 from dcnr.protocol.messages import CannotReach, Capabilities, Descriptor, NodeInfo
 from dcnr.store.opening import open_store
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 
 @pytest.fixture(autouse=True)

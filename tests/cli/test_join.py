@@ -50,7 +50,7 @@ STUBBORN = """
 import signal, sys, time
 from pathlib import Path
 from typing import Any
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 signal.signal(signal.SIGTERM, lambda *_: None)
 folder = HomeFolder(Path(sys.argv[1]))
 print("ready", flush=True)

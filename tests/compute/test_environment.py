@@ -68,7 +68,7 @@ def _prepared_as_portable() -> list[str]:
         "            print(name, os.environ['ATEN_CPU_CAPABILITY'], os.environ['OPENBLAS_CORETYPE'])\n"
         "sys.meta_path.insert(0, Witness())\n"
         # What a PNode has loaded by then.
-        "import dcnr.system.files, dcnr.system.logs, dcnr.roles.pnode, dcnr.cli.up\n"
+        "import dcnr.system.home, dcnr.system.logs, dcnr.roles.pnode, dcnr.cli.up\n"
         "from dcnr.compute.environment import prepare\n"
         "prepare(2, portable=True)\n"
         "print(os.environ['OPENBLAS_NUM_THREADS'])\n"

@@ -17,7 +17,7 @@ from dcnr.dataservice.shelf import Shelf, WithholdingShelf
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.session.log import object_key
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 SESSION, OTHER = SessionId("s" * 32), SessionId("t" * 32)
 DATA = bytes(range(256)) * 3

@@ -24,7 +24,7 @@ from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import Child
 from dcnr.session.record import Record
 from dcnr.system.charter_files import seal, to_file
-from dcnr.system.files import HomeFolder, community_of
+from dcnr.system.home import HomeFolder, community_of
 from dcnr.trust.charter import Charter
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until

@@ -55,7 +55,7 @@ from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.runtime.tensors import CountedTable
 from dcnr.session.recipe import AdamW, Recipe
-from dcnr.system.files import HomeObjects
+from dcnr.system.home import HomeObjects
 from tests.records import RECORD
 
 WRITTEN = analyse(mlp(4, [8], 3).definition())

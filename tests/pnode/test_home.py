@@ -16,7 +16,8 @@ from dcnr.ids import Epoch, Instance, LogIndex, SessionId, Sha256, shared
 from dcnr.machine import Discard, Evict, HomeScanned, LinkUp, ScanHome, Settle
 from dcnr.protocol import messages as m
 from dcnr.runtime.durable import replacing
-from dcnr.system.files import HomeFolder, clear
+from dcnr.system.home import HomeFolder
+from dcnr.system.home_cleanup import clear
 from tests.pnode.lab import BOOT, OTHER, SESSION, Lab, tickets
 
 WEIGHTS, SHARD = Sha256("1" * 64), Sha256("2" * 64)

@@ -89,7 +89,7 @@ from dcnr.runtime.driver import EXIT_BUG, Driver, Ports
 from dcnr.runtime.ports import Content
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.runtime.worker import ThreadWorker
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 ME = Incarnation(boot=1, nonce="00")
 SESSION = SessionId("session")

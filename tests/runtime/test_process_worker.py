@@ -14,7 +14,7 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.process_worker import PROGRAM, ProcessWorker
 from dcnr.runtime.tensors import CountedTable
-from dcnr.system.files import HomeObjects
+from dcnr.system.home import HomeObjects
 from tests.compute.test_contributing import MICROBATCHES, RECIPE, SESSION, Session, additions
 from tests.numerics.networks import mlp, mlp_rows
 from tests.runtime.test_watchdog import IMPATIENT

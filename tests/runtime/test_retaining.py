@@ -13,7 +13,7 @@ from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Retain, TensorRef
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 SESSION = SessionId("s")
 

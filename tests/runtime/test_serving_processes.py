@@ -23,7 +23,7 @@ from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.keys import verify
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
 from dcnr.trust.responses import AnswerReceipt

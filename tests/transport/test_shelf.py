@@ -19,7 +19,7 @@ from dcnr.dataservice.pacer import Pacer
 from dcnr.dataservice.shelf import Shelf
 from dcnr.errors import CorruptObject, NotFound, Refused, Unavailable, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.server import serve

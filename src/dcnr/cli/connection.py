@@ -132,7 +132,7 @@ def find_network(given: str | None, name: str = "") -> str:
     if not running:
         from dcnr.membership.invite import Invite
         from dcnr.roles.process import joined_home
-        from dcnr.system.files import community_of
+        from dcnr.system.home import community_of
 
         joined = community_of(joined_home())
         if joined is not None and joined.addresses:

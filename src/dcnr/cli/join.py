@@ -106,7 +106,7 @@ def join(
     from dcnr.membership.names import check_machine_name
     from dcnr.roles.group import run_member
     from dcnr.roles.pnode import run_pnode
-    from dcnr.system.files import user_of
+    from dcnr.system.home_lock import user_of
 
     folder = _home(home)
     if process := user_of(folder):
@@ -289,7 +289,7 @@ def _rate(text: str | None, option: str) -> float:
 
 def _joined(folder: Path) -> Invite:
     """The community that this home has joined. Raises :class:`UsageError` if there is none."""
-    from dcnr.system.files import community_of
+    from dcnr.system.home import community_of
 
     known = community_of(folder)
     if known is None:
@@ -326,7 +326,8 @@ def leave(home: HomeOption = None) -> None:
 
     from dcnr.roles.joining import leave as forget
     from dcnr.roles.pnode import PAUSED
-    from dcnr.system.files import clear, user_of
+    from dcnr.system.home_cleanup import clear
+    from dcnr.system.home_lock import user_of
 
     folder = _home(home)
     community = _joined(folder).community

@@ -26,7 +26,7 @@ from dcnr.model.io.yaml_file import load_network
 from dcnr.protocol.messages import Answered, Ask, GetStatus, RowsRef, Status
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.session.dataset import Manifest, tokenizer_key
-from dcnr.system.files import community_of
+from dcnr.system.home import community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.transport import PlainChannels

@@ -138,7 +138,7 @@ def main() -> int:
         from dcnr.compute.data_parallel.executor import ModelExecutor
         from dcnr.roles.group import connect
         from dcnr.runtime.tensors import CountedTable
-        from dcnr.system.files import HomeObjects
+        from dcnr.system.home import HomeObjects
 
         node_packages.install()
         table = CountedTable(TorchBackend())

@@ -23,14 +23,14 @@ from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.runtime.durable import replace_whole
 from dcnr.runtime.keys import open_key, verify
 from dcnr.system.charter_files import open_envelope, seal
-from dcnr.system.files import community_of
+from dcnr.system.home import community_of
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.charter import Charter, Charters, id_of
 
 if TYPE_CHECKING:
     from dcnr.runtime.ports import Store
-    from dcnr.system.files import HomeFolder
+    from dcnr.system.home import HomeFolder
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from dcnr.runtime.ports import Store
 from dcnr.session.lineage import Lineage
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.objects import listed
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 
 _KEY = "last-store.json"
 

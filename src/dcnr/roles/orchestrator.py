@@ -34,7 +34,7 @@ from dcnr.roles.process import (
 if TYPE_CHECKING:
     from dcnr.runtime.ports import ClientCalls, EventSink
     from dcnr.store.mirror.mirror import Mirror
-    from dcnr.system.files import HomeFolder
+    from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.links import LinkHub
     from dcnr.transport.port_mapping import PortMapper
@@ -122,7 +122,7 @@ async def _orchestrator(
     from dcnr.roles import last_store
     from dcnr.roles.joining import has_charter
     from dcnr.runtime.driver import Driver, Ports
-    from dcnr.runtime.sharing import SharedStore
+    from dcnr.runtime.shared_store import SharedStore
     from dcnr.runtime.tensors import CountedTable, NumpyBackend
     from dcnr.runtime.worker import ThreadWorker
     from dcnr.session.dataset import shard_key

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from dcnr.runtime.driver import Driver
     from dcnr.runtime.ports import EventSink, ObjectTransfer, TensorTable
     from dcnr.store.folder import FolderStore
-    from dcnr.system.files import HomeFolder
+    from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.data_client import DataClient
     from dcnr.transport.grpc.links import LinkHub
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from dcnr.data.remote.files import Sources
     from dcnr.runtime.driver import Driver
     from dcnr.runtime.ports import Answers, ClientCalls, DataService, EventSink, ObjectService
-    from dcnr.system.files import HomeFolder
+    from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.link import Pace
     from dcnr.transport.grpc.links import LinkHub
@@ -115,7 +115,7 @@ async def listen_on(
     answers: Answers | None = None,
 ) -> LinkHub:
     """Listen on the first free candidate. Raises :class:`AddressInUse` if there is none."""
-    from dcnr.system.files import SOCKETS
+    from dcnr.system.home_cleanup import SOCKETS
     from dcnr.transport.grpc.links import LinkHub
     from dcnr.transport.grpc.server import serve
 
@@ -161,7 +161,7 @@ async def listen_on(
 def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, EventSink]]:
     """Lock the home and log into it, and if not ``quiet`` to stderr, too. With ``DCNR_LIFELINE=1``, end with the parent process."""
     from dcnr.system import logs
-    from dcnr.system.files import HomeFolder
+    from dcnr.system.home import HomeFolder
 
     # Set this before gRPC is loaded, which would otherwise print its own message when a port is in use.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -24,7 +24,7 @@ from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
 from dcnr.runtime.clients import Clients
 from dcnr.runtime.ports import EventSink, Home, Links, ObjectTransfer, Refuses, Store
 from dcnr.runtime.process_worker import ProcessWorker
-from dcnr.runtime.storing import StoreEffects
+from dcnr.runtime.store_effects import StoreEffects
 from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.transfers import Transfers
 from dcnr.runtime.worker import ThreadWorker

@@ -33,9 +33,9 @@ from dcnr.machine import (
     Uploaded,
 )
 from dcnr.protocol.messages import InlineTensor, RowsRef
-from dcnr.runtime.ahead import RowsAhead
 from dcnr.runtime.durable import pieces
 from dcnr.runtime.ports import Content, Home, ObjectTransfer
+from dcnr.runtime.prefetch import RowsAhead
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable
 

@@ -13,7 +13,7 @@ from dcnr.roles.last_store import refuse_if_replaced, remember
 from dcnr.session.lineage import Lineage
 from dcnr.store.mirror import markers
 from dcnr.store.opening import open_store
-from dcnr.system.files import HomeFolder
+from dcnr.system.home import HomeFolder
 from tests.store.mirror.stores import add_dataset, pair
 
 

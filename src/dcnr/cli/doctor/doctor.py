@@ -177,7 +177,7 @@ def check_reachability() -> Iterator[Check]:
     """How others reach the PNodes that run here, as these have found out."""
     from dcnr.membership.reachability import UNREACHABLE
     from dcnr.roles.pnode import REACHABILITY
-    from dcnr.system.files import user_of
+    from dcnr.system.home_lock import user_of
 
     homes = [state_folder() / "joined", state_folder() / "pnode"]
     for home in [*homes, *(home for note in running_networks() for home in sorted(note.home.glob("pnode-*")))]:

@@ -15,7 +15,7 @@ from dcnr.errors import CorruptObject
 from dcnr.ids import DatasetId, PeerId
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.ahead import RowsAhead
+from dcnr.runtime.prefetch import RowsAhead
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.session.rows import RowOrder, microbatch_rows
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
-from dcnr.runtime.space import SpaceWatch
+from dcnr.runtime.store_space import SpaceWatch
 from dcnr.session.release import shared_key
 
 T = TypeVar("T")

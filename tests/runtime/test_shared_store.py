@@ -12,8 +12,8 @@ from dcnr.config import Limits
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
 from dcnr.machine import Event, StoreCheck, StoreChecked, StoredWeights, StoreWeights
-from dcnr.runtime.sharing import SharedStore
-from dcnr.runtime.storing import StoreEffects
+from dcnr.runtime.shared_store import SharedStore
+from dcnr.runtime.store_effects import StoreEffects
 from dcnr.session.release import weights_key
 from dcnr.session.state_format import opening
 from dcnr.store.folder import FolderStore

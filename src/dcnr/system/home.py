@@ -27,7 +27,6 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
-import re
 import secrets
 import shutil
 import time
@@ -40,40 +39,17 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Unavailable
-from dcnr.ids import AUDIT, SHARED, Incarnation, PeerId, SessionId, Sha256
+from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
-from dcnr.runtime.durable import TEMPORARY, lock, pieces, replace_durably, replacing
-from dcnr.session.dataset import is_sha256
+from dcnr.runtime.durable import pieces, replace_durably, replacing
+from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
+from dcnr.system.home_lock import lock_home
 
 if TYPE_CHECKING:
     from dcnr.membership.community import Remembered
     from dcnr.runtime.keys import Certificate, PrivateKey
     from dcnr.runtime.ports import Content
-
-_PID_BYTES = 32
-"""Length of the first line of the lock file, which is all that older versions read."""
-_OWN_NAMES = (
-    "lock",
-    "key",
-    "peer_id",
-    "certificate.pem",
-    "join.json",
-    "paused",
-    "reachability.json",
-    "boot",
-    "snapshots",
-    "guarded",
-    "retained",
-    "sockets",
-    "tables",
-    "serving",
-)
-SOCKETS = "sockets"
-_OF_SESSIONS = "snapshots", "guarded", "retained"
-"""Folders with a subfolder for each session."""
-_SESSION = re.compile(f"({AUDIT})?[0-9a-f]{{32}}(-[0-9]+|{SHARED})?")
-_CACHES = "serving", "tables"
 
 
 class StoredObject:
@@ -112,8 +88,8 @@ class HomeFolder:
         """The newest durable write has failed."""
         try:
             path.mkdir(parents=True, exist_ok=True)
-            self._lock = _lock(path / "lock")
-            _remove_leftovers(path)  # First, because they may have filled the disk.
+            self._lock = lock_home(path / "lock")
+            remove_leftovers(path)  # First, because they may have filled the disk.
             known = self._named("peer_id")
             if known is None or not (path / "key").exists():
                 known = self._name(known)
@@ -272,11 +248,11 @@ class HomeFolder:
 
     def scan(self) -> HomeScanned:
         ages_s: dict[SessionId, float] = {}
-        for folder in _session_folders(self.path):
+        for folder in session_folders(self.path):
             with suppress(OSError):  # It has just been deleted.
                 session, age_s = SessionId(folder.name), time.time() - folder.stat().st_mtime
                 ages_s[session] = min(age_s, ages_s.get(session, age_s))
-        weights, shards = (tuple(Sha256(file.stem) for file in _cached(self.path / kind)) for kind in _CACHES)
+        weights, shards = (tuple(Sha256(file.stem) for file in cached_files(self.path / kind)) for kind in CACHES)
         return HomeScanned(sessions=ages_s, weights=weights, shards=shards, problem=self._problem())
 
     def _problem(self) -> str:
@@ -314,7 +290,7 @@ class HomeFolder:
         return self.path / "guarded" / _plain(session)
 
     def _checked(self, key: str) -> str:
-        if _plain(key) in _OWN_NAMES:
+        if _plain(key) in OWN_NAMES:
             raise ValueError(f"{key!r} is a reserved name in the home")
         return key
 
@@ -362,84 +338,6 @@ def community_of(home: Path) -> Remembered | None:
     return recall(data)
 
 
-def clear(home: Path) -> None:
-    """Delete the files of all sessions and models from a PNode's home that no process uses."""
-    _remove_leftovers(home)
-    for folder in _session_folders(home):
-        shutil.rmtree(folder, ignore_errors=True)
-    for file in (file for kind in _CACHES for file in _cached(home / kind)):
-        file.unlink(missing_ok=True)
-
-
-def _remove_leftovers(home: Path) -> None:
-    """Delete what only the previous process could use, and the files that it was writing when it was killed."""
-    sessions, sha256 = _session_folders(home), "[0-9a-f]" * 64
-    for folder in (home / "retained", home / SOCKETS, *(one for one in sessions if one.name.endswith(SHARED))):
-        shutil.rmtree(folder, ignore_errors=True)
-    # Only names that DCNR gives: a user's backup such as .bashrc.20240131 looks like a temporary file.
-    for folder, pattern in (
-        *((home, TEMPORARY.format(name)) for name in (*_OWN_NAMES, "fence.json", "community.json")),
-        *((folder, TEMPORARY.format(f"{sha256}*")) for folder in (*sessions, home / "serving")),
-        (home / "tables", f"{sha256}.part"),
-    ):
-        for file in folder.glob(pattern):
-            with suppress(OSError):
-                file.unlink()
-
-
-def _session_folders(home: Path) -> list[Path]:
-    """Only those with the names of sessions: a home may be a folder in which its user has other things."""
-    return [folder for kind in _OF_SESSIONS for folder in _listed(home / kind) if _SESSION.fullmatch(folder.name)]
-
-
-def _cached(folder: Path) -> list[Path]:
-    return [file for file in _listed(folder) if is_sha256(file.stem)]
-
-
-def _listed(folder: Path) -> list[Path]:
-    try:
-        return sorted(folder.iterdir())
-    except OSError:
-        return []
-
-
-def user_of(home: Path) -> int:
-    """The id of the process that uses a home folder; 0 = none does."""
-    try:
-        file = os.open(home / "lock", os.O_RDWR)
-    except FileNotFoundError:
-        return 0
-    try:
-        if lock(file, home / "lock"):
-            return 0
-        # Without locks, the newest user is in the file, and may have ended.
-        process = _process_in(file)
-        return process if _still_runs(process, file) else 0
-    except BlockingIOError:
-        return _process_in(file)
-    finally:
-        os.close(file)
-
-
-def _process_in(file: int) -> int:
-    return int(os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or 0)
-
-
-def _still_runs(process: int, file: int) -> bool:
-    """Whether the process that wrote a lock file still runs. Its id may have been given to another one since."""
-    import psutil
-
-    from dcnr.runtime.process_start import is_start_of
-
-    try:
-        if started := os.pread(file, 256, _PID_BYTES).decode(errors="replace").strip():
-            return is_start_of(process, started)
-        # Older versions wrote no start. Times of day can only be compared until the clock is corrected.
-        return process > 0 and psutil.Process(process).create_time() <= os.fstat(file).st_mtime + 1
-    except psutil.Error:
-        return False
-
-
 def _object(folder: Path, sha256: str) -> Path:
     return folder / f"{_plain(sha256)}.safetensors"
 
@@ -459,18 +357,3 @@ def _plain(name: str) -> str:
     if not name or name.startswith(".") or not all(c.isascii() and (c.isalnum() or c in "-_.") for c in name):
         raise ValueError(f"{name!r} is not a valid name")
     return name
-
-
-def _lock(path: Path) -> int:
-    from dcnr.runtime.process_start import start_of
-
-    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        lock(file, path)
-    except BlockingIOError:
-        holder = os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or "unknown"
-        os.close(file)
-        raise Unavailable(f"home folder {path.parent} is in use by process {holder}; choose another --home") from None
-    os.ftruncate(file, 0)
-    os.pwrite(file, f"{os.getpid():<{_PID_BYTES - 1}}\n{start_of(os.getpid())}\n".encode(), 0)
-    return file

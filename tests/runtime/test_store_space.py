@@ -11,7 +11,7 @@ import pytest
 from dcnr.errors import AlreadyExists, StoreFull
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Event, StoreSpace
-from dcnr.runtime.space import SpaceWatch
+from dcnr.runtime.store_space import SpaceWatch
 from dcnr.store.folder import FolderStore
 from tests.contracts.store_contract import Stream, sha256_of
 

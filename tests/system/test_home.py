@@ -10,7 +10,9 @@ import pytest
 from dcnr.errors import Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import peer_of
-from dcnr.system.files import SOCKETS, HomeFolder, user_of
+from dcnr.system.home import HomeFolder
+from dcnr.system.home_cleanup import SOCKETS
+from dcnr.system.home_lock import user_of
 from tests import file_systems
 
 SESSION = SessionId("0123abc")
@@ -64,7 +66,9 @@ def test_a_home_from_a_backup_goes_on_above_the_known_start(tmp_path: Path) -> N
 
 def test_a_second_process_is_refused_by_the_first_ones_pid(tmp_path: Path) -> None:
     home = HomeFolder(tmp_path)
-    script = "import sys; from pathlib import Path; from dcnr.system.files import SOCKETS, HomeFolder; HomeFolder(Path(sys.argv[1]))"
+    script = (
+        "import sys; from pathlib import Path; from dcnr.system.home import HomeFolder; HomeFolder(Path(sys.argv[1]))"
+    )
     second = subprocess.run([sys.executable, "-c", script, str(tmp_path)], capture_output=True, text=True, timeout=60)
     assert second.returncode == 1
     assert f"is in use by process {os.getpid()}" in second.stderr

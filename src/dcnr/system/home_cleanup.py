@@ -1,0 +1,75 @@
+"""Finds and deletes the files of DCNR in a home folder by their names, so that other files of its user are never touched."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from dcnr.ids import AUDIT, SHARED
+from dcnr.runtime.durable import TEMPORARY
+from dcnr.session.dataset import is_sha256
+
+OWN_NAMES = (
+    "lock",
+    "key",
+    "peer_id",
+    "certificate.pem",
+    "join.json",
+    "paused",
+    "reachability.json",
+    "boot",
+    "snapshots",
+    "guarded",
+    "retained",
+    "sockets",
+    "tables",
+    "serving",
+)
+SOCKETS = "sockets"
+_OF_SESSIONS = "snapshots", "guarded", "retained"
+"""Folders with a subfolder for each session."""
+_SESSION = re.compile(f"({AUDIT})?[0-9a-f]{{32}}(-[0-9]+|{SHARED})?")
+CACHES = "serving", "tables"
+
+
+def clear(home: Path) -> None:
+    """Delete the files of all sessions and models from a PNode's home that no process uses."""
+    remove_leftovers(home)
+    for folder in session_folders(home):
+        shutil.rmtree(folder, ignore_errors=True)
+    for file in (file for kind in CACHES for file in cached_files(home / kind)):
+        file.unlink(missing_ok=True)
+
+
+def remove_leftovers(home: Path) -> None:
+    """Delete what only the previous process could use, and the files that it was writing when it was killed."""
+    sessions, sha256 = session_folders(home), "[0-9a-f]" * 64
+    for folder in (home / "retained", home / SOCKETS, *(one for one in sessions if one.name.endswith(SHARED))):
+        shutil.rmtree(folder, ignore_errors=True)
+    # Only names that DCNR gives: a user's backup such as .bashrc.20240131 looks like a temporary file.
+    for folder, pattern in (
+        *((home, TEMPORARY.format(name)) for name in (*OWN_NAMES, "fence.json", "community.json")),
+        *((folder, TEMPORARY.format(f"{sha256}*")) for folder in (*sessions, home / "serving")),
+        (home / "tables", f"{sha256}.part"),
+    ):
+        for file in folder.glob(pattern):
+            with suppress(OSError):
+                file.unlink()
+
+
+def session_folders(home: Path) -> list[Path]:
+    """Only those with the names of sessions: a home may be a folder in which its user has other things."""
+    return [folder for kind in _OF_SESSIONS for folder in _listed(home / kind) if _SESSION.fullmatch(folder.name)]
+
+
+def cached_files(folder: Path) -> list[Path]:
+    return [file for file in _listed(folder) if is_sha256(file.stem)]
+
+
+def _listed(folder: Path) -> list[Path]:
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []

@@ -1,0 +1,64 @@
+"""The lock file that gives a home folder to one process at a time, and names that process."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from dcnr.errors import Unavailable
+from dcnr.runtime.durable import lock
+
+_PID_BYTES = 32
+"""Length of the first line of the lock file, which is all that older versions read."""
+
+
+def user_of(home: Path) -> int:
+    """The id of the process that uses a home folder; 0 = none does."""
+    try:
+        file = os.open(home / "lock", os.O_RDWR)
+    except FileNotFoundError:
+        return 0
+    try:
+        if lock(file, home / "lock"):
+            return 0
+        # Without locks, the newest user is in the file, and may have ended.
+        process = _process_in(file)
+        return process if _still_runs(process, file) else 0
+    except BlockingIOError:
+        return _process_in(file)
+    finally:
+        os.close(file)
+
+
+def _process_in(file: int) -> int:
+    return int(os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or 0)
+
+
+def _still_runs(process: int, file: int) -> bool:
+    """Whether the process that wrote a lock file still runs. Its id may have been given to another one since."""
+    import psutil
+
+    from dcnr.runtime.process_start import is_start_of
+
+    try:
+        if started := os.pread(file, 256, _PID_BYTES).decode(errors="replace").strip():
+            return is_start_of(process, started)
+        # Older versions wrote no start. Times of day can only be compared until the clock is corrected.
+        return process > 0 and psutil.Process(process).create_time() <= os.fstat(file).st_mtime + 1
+    except psutil.Error:
+        return False
+
+
+def lock_home(path: Path) -> int:
+    from dcnr.runtime.process_start import start_of
+
+    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        lock(file, path)
+    except BlockingIOError:
+        holder = os.pread(file, _PID_BYTES, 0).decode(errors="replace").strip() or "unknown"
+        os.close(file)
+        raise Unavailable(f"home folder {path.parent} is in use by process {holder}; choose another --home") from None
+    os.ftruncate(file, 0)
+    os.pwrite(file, f"{os.getpid():<{_PID_BYTES - 1}}\n{start_of(os.getpid())}\n".encode(), 0)
+    return file
