@@ -19,7 +19,7 @@ from typing import IO, Any
 
 import pytest
 
-from dcnr.runtime.forks import FORK_SERVERS, Process
+from dcnr.runtime.forks import FORK_SERVERS, ChildProcess
 
 PREFIX = "dcnr"
 HOME_IPV4 = "192.168.7.2"
@@ -82,7 +82,7 @@ class Host:
     name: str
     ipv4: str
     ipv6: str
-    _started: list[Process] = field(default_factory=list)
+    _started: list[ChildProcess] = field(default_factory=list)
 
     def command(self, *command: str) -> list[str]:
         return ["ip", "netns", "exec", self.name, *command]
@@ -101,7 +101,7 @@ class Host:
 
     def fork(
         self, loaded: str, environment: Mapping[str, str], errors: IO[bytes], module: str, *arguments: str
-    ) -> Process:
+    ) -> ChildProcess:
         """The same for ``python -m MODULE ARGUMENTS``, from the server that has ``loaded`` most of it."""
         inside = "tests.e2e.inside"
         process = FORK_SERVERS.popen(inside, [self.name, module, *arguments], environment, errors, loaded)

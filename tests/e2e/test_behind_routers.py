@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.runtime.forks import ORCHESTRATOR, PNODE, Process
+from dcnr.runtime.forks import ORCHESTRATOR, PNODE, ChildProcess
 from tests.e2e.namespaces import Host, Internet, require_namespaces
 from tests.sources import ROOT
 from tests.waiting import until
@@ -55,7 +55,7 @@ def internet(monkeypatch: pytest.MonkeyPatch) -> Iterator[Internet]:
         yield made
 
 
-def start(host: Host, folder: Path, module: str, *arguments: str) -> Process:
+def start(host: Host, folder: Path, module: str, *arguments: str) -> ChildProcess:
     """``python -m MODULE ARGUMENTS`` on a host, until this process ends. What belongs to it is below ``folder``."""
     loaded = PNODE if "join" in arguments or module == "tests.e2e.outside" else ORCHESTRATOR
     with (folder / f"{host.name}.log").open("ab") as log:
@@ -63,13 +63,13 @@ def start(host: Host, folder: Path, module: str, *arguments: str) -> Process:
         return host.fork(loaded, environment, log, module, *arguments)
 
 
-def lines(process: Process) -> Iterator[Any]:
+def lines(process: ChildProcess) -> Iterator[Any]:
     """What a process says, in JSON."""
     assert process.stdout is not None
     return (json.loads(line) for line in process.stdout if line.startswith(b"{"))
 
 
-def go_on(process: Process) -> None:
+def go_on(process: ChildProcess) -> None:
     """Send it a line."""
     assert process.stdin is not None
     process.stdin.write(b"\n")
@@ -92,7 +92,7 @@ def test_training_goes_on_when_a_relay_dies(internet: Internet, tmp_path: Path) 
     facts = lines(client)
     invite = next(facts)["invite"]
 
-    def join(host: Host, *more: str) -> Process:
+    def join(host: Host, *more: str) -> ChildProcess:
         home = str(tmp_path / host.name)
         return start(host, tmp_path, "dcnr.cli.main", "join", invite, "--threads", "1", "--home", home, *more)
 

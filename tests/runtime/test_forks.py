@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dcnr.runtime.forks import NUMBER, ORCHESTRATOR, PNODE, ForkServers, Process, _key, can_fork
+from dcnr.runtime.forks import NUMBER, ORCHESTRATOR, PNODE, ChildProcess, ForkServers, _key, can_fork
 from dcnr.runtime.supervisor import LocalNetwork
 
 pytestmark = pytest.mark.skipif(not can_fork(), reason="this system has no descriptors of processes")
@@ -58,13 +58,13 @@ def servers():
         yield servers
 
 
-def start(servers: ForkServers, folder: Path, *arguments: str, **variables: str) -> Process:
+def start(servers: ForkServers, folder: Path, *arguments: str, **variables: str) -> ChildProcess:
     environment = {**os.environ, "PYTHONPATH": str(folder), **variables}
     with open(folder / "log", "w") as log:
         return servers.popen("forked_in_a_test", arguments, environment, log, ORCHESTRATOR)
 
 
-def end(process: Process) -> int:
+def end(process: ChildProcess) -> int:
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.close()

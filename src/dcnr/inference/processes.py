@@ -24,7 +24,7 @@ from dcnr.inference.validation import check
 from dcnr.machine import DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.protocol.messages import AnswerAudited, Ask, PartData, ServeModel, Signed, StateRef
 from dcnr.runtime import frames
-from dcnr.runtime.forks import Process
+from dcnr.runtime.forks import ChildProcess
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.trust.responses import ANSWER, AnswerReceipt
@@ -48,7 +48,7 @@ class _Process:
     tokens: tuple[str, ...] = ()
     read: str = ""
     """Newest token for the weights; '' = that of the model."""
-    process: Process | None = None
+    process: ChildProcess | None = None
     writing: asyncio.WriteTransport | None = None
     context: int = 0
     vocabulary: int = 0
@@ -75,7 +75,7 @@ class ServingProcesses:
         self,
         home: Home,
         limits: Limits,
-        start: Callable[[], Process],
+        start: Callable[[], ChildProcess],
         yield_processor: Callable[[bool], None] = lambda on: None,
         sign: Callable[[str, bytes], Signed] | None = None,
     ) -> None:

@@ -39,7 +39,7 @@ _LOAD_TIMEOUT_S = 180.0
 """A server answers when it has loaded its code: after 4 s alone, over 60 s were seen on two cores with a load of twelve."""
 
 
-class Process(Protocol):
+class ChildProcess(Protocol):
     """What a supervisor needs of a child: a part of :class:`subprocess.Popen`."""
 
     pid: int
@@ -199,7 +199,7 @@ class ForkServers:
 
     def popen(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any], loaded: str | None
-    ) -> Process:
+    ) -> ChildProcess:
         """Like ``python -P -m MODULE ARGUMENTS`` in a process group of its own, with pipes for its input and output.
 
         ``loaded``: what the server has loaded that forks it; ``None`` = start a new program. Raises :class:`Unavailable`."""
@@ -222,7 +222,7 @@ class ForkServers:
 
     def popen_alike(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
-    ) -> Process:
+    ) -> ChildProcess:
         """Like :meth:`popen`. If this process was forked, the new one has loaded the same, and no server of its own is needed."""
         own = self._own
         if own is not None:

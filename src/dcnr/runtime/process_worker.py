@@ -22,7 +22,7 @@ from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
 from dcnr.machine import Computed, ComputeFailed, Event
 from dcnr.runtime import frames
-from dcnr.runtime.forks import Process
+from dcnr.runtime.forks import ChildProcess
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 
 logger = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ class _Child:
     open: dict[int, str] = field(default_factory=dict)
     """Tasks without a result, with the names of their types."""
     thread: threading.Thread | None = None
-    process: Process | None = None
+    process: ChildProcess | None = None
     watching: asyncio.Task[None] | None = None
 
 
@@ -51,7 +51,7 @@ class ProcessWorker:
 
     def __init__(
         self,
-        start: Callable[[], Process],
+        start: Callable[[], ChildProcess],
         pack: Callable[[Any], bytes],
         unpack: Callable[[bytes], Any],
         limits: Limits = LIMITS,
@@ -165,7 +165,7 @@ def _yield_alike(pid: int) -> None:
                 os.setpriority(os.PRIO_PROCESS, pid, niceness)
 
 
-def _write(child: _Child, process: Process) -> None:
+def _write(child: _Child, process: ChildProcess) -> None:
     assert process.stdin is not None
     try:
         with process.stdin as file:

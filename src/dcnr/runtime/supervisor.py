@@ -27,7 +27,7 @@ from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.errors import Unavailable
 from dcnr.membership.names import invented, readable
-from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, Process, computing
+from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, ChildProcess, computing
 from dcnr.runtime.process_start import start_of
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Child:
 
     name: str
     home: Path
-    process: Process
+    process: ChildProcess
     lines: queue.Queue[bytes]
     """Its first line on stdout, which reports that it is ready."""
     started_at: float

@@ -18,7 +18,7 @@ from typing import Any
 
 from dcnr.compute.environment import prepare, variables
 from dcnr.errors import ComputeError, DCNRError
-from dcnr.runtime.forks import FORK_SERVERS, PNODE, Process, can_fork
+from dcnr.runtime.forks import FORK_SERVERS, PNODE, ChildProcess, can_fork
 
 _MEMORY_SHARE = 0.5
 """Of the available memory: the rest is for the machine's owner."""
@@ -76,7 +76,7 @@ def examine(seconds: float, cores: int, memory_bytes: int) -> Result:
     share = int(memory_bytes * _MEMORY_SHARE / cores)
     environment = os.environ | ({} if can_fork() else variables(1, portable=False))
     with FORK_SERVERS.hold(), tempfile.TemporaryFile() as complaints:
-        children: list[Process] = []
+        children: list[ChildProcess] = []
         try:
             for _ in range(cores):
                 arguments = [str(seconds), str(share)]

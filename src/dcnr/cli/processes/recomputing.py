@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.compute.environment import variables
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.runtime.forks import FORK_SERVERS, Process, can_fork, computing
+from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
@@ -64,7 +64,7 @@ def answers(
             raise ComputeError(f"recomputing failed: {last[0] if last else f'exit {code}'}")
 
 
-def _kill_if_hung(process: Process, over: threading.Event, reasons: list[str]) -> None:
+def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[str]) -> None:
     """Nobody knows how long the child computes, so only an idle one hangs. It may wait for rows as long as a transfer takes."""
     limits = replace(
         LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
