@@ -32,7 +32,7 @@ def without_locks(patch: pytest.MonkeyPatch) -> None:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     patch.setattr(fcntl, "flock", flock)
-    patch.setattr(durable, "_told", set())
+    patch.setattr(durable, "_warned", set())
 
 
 def shared_folder(patch: pytest.MonkeyPatch) -> None:
@@ -48,4 +48,4 @@ def shared_folder(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(os, "fsync", fsync)
     patch.setattr(os, "link", link)
-    patch.setattr(durable, "_told", set())
+    patch.setattr(durable, "_warned", set())

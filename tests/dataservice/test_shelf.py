@@ -58,7 +58,7 @@ def test_a_shelf_that_withholds_takes_states_and_gives_none_back(bench: Bench) -
     bench.shelf = WithholdingShelf(bench.home, Limits(object_chunk_bytes=100))
     bench.shelf.admit(SESSION, "secret")
     bench.put(KEY, "secret", DATA)
-    assert bench.home.guarded(SESSION, SHA256) == DATA
+    assert bench.home.peer_snapshot(SESSION, SHA256) == DATA
     with pytest.raises(NotFound):
         bench.get(KEY, "secret")
 
@@ -67,7 +67,7 @@ def test_an_uploaded_object_is_returned_and_lies_in_the_shelf_folder(bench: Benc
     bench.shelf.admit(SESSION, "secret")
     bench.put(KEY, "secret", DATA)
     assert bench.get(KEY, "secret") == DATA
-    assert bench.home.guarded(SESSION, SHA256) == DATA
+    assert bench.home.peer_snapshot(SESSION, SHA256) == DATA
     assert bench.home.snapshot(SESSION, SHA256) is None
 
 
@@ -99,7 +99,7 @@ def test_only_the_sessions_token_opens_it(bench: Bench, token: str) -> None:
             bench.get(KEY, given_token)
         with pytest.raises(Refused):
             bench.put(KEY, given_token, DATA)
-    assert bench.home.guarded(SESSION, SHA256) is None
+    assert bench.home.peer_snapshot(SESSION, SHA256) is None
 
 
 def test_nothing_is_open_before_a_session_is_admitted_and_after_it_has_ended(bench: Bench) -> None:
@@ -170,7 +170,7 @@ def test_bytes_that_do_not_hash_to_their_name_are_not_kept(bench: Bench) -> None
     bench.shelf.admit(SESSION, "secret")
     with pytest.raises(CorruptObject):
         bench.put(KEY, "secret", DATA[:-1])
-    assert bench.home.guarded(SESSION, SHA256) is None
+    assert bench.home.peer_snapshot(SESSION, SHA256) is None
 
 
 def test_a_missing_object_is_not_found(bench: Bench) -> None:
@@ -204,7 +204,7 @@ def test_a_full_disk_is_said(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> N
         finally:  # Bytes in the file's buffer do not fit either.
             raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(bench.home, "guarding", guarding)
+    monkeypatch.setattr(bench.home, "write_peer_snapshot", guarding)
     bench.shelf.admit(SESSION, "secret")
     with pytest.raises(Unavailable, match="No space left"):
         bench.put(KEY, "secret", DATA)

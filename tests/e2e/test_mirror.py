@@ -68,12 +68,12 @@ def test_the_community_goes_on_from_the_mirror_and_the_old_store_is_refused(proc
 
     (listen,) = created.addresses
     second = processes.start("orchestrator", "orchestrator", "--listen", listen, "--store", str(mirror))
-    assert f"session {old[:12]} is session " in second.said()
+    assert f"session {old[:12]} is session " in second.log_text()
     with dcnr.connect(second.address) as client:
         until(lambda: is_ready(client))
         run = client.session(old[:8])
         assert run.id != old
-        assert committed <= int(second.said().partition("checkpoint of step ")[2].partition(":")[0]) < ahead
+        assert committed <= int(second.log_text().partition("checkpoint of step ")[2].partition(":")[0]) < ahead
         events = Following(run)
         events.until_step(ahead)
         last = events.suspend()
@@ -96,7 +96,7 @@ def test_the_community_goes_on_from_the_mirror_and_the_old_store_is_refused(proc
     shutil.move(mirror, processes.folder / "elsewhere")
     late = processes.start("orchestrator", "orchestrator", "--listen", listen, "--store", str(store))
     assert late.process.wait(120) == 1
-    assert "dcnr store compare" in late.said()
+    assert "dcnr store compare" in late.log_text()
     with pytest.raises(Unavailable, match="was continued from its mirror"):
         processes.start("orchestrator", "orchestrator", "--listen", listen, "--store", str(store))
     assert f"session {old[:12]}" in run_command("store", "compare", str(store), str(processes.folder / "elsewhere"))

@@ -82,7 +82,7 @@ def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends
     ended = CliRunner().invoke(app, ["charter", "propose", "--end-test", "--network", address])
     assert "Version 2 of the charter applies" in ended.output
     assert liar.process.wait(60) == 1
-    assert "--misbehave is only for test networks" in liar.last_words()
+    assert "--misbehave is only for test networks" in liar.log_tail()
     assert honest_pnode.running
 
 

@@ -117,7 +117,7 @@ def files_in(folder: Path) -> set[str]:
 
 def fill(home: HomeFolder) -> None:
     home.keep_snapshot(OWN, WEIGHTS, b"state")
-    with home.guarding(GUARDED, WEIGHTS) as file:
+    with home.write_peer_snapshot(GUARDED, WEIGHTS) as file:
         file.write(b"state")
     home.retain(RETAINED, 1, WEIGHTS, memoryview(b"tensor"))
     home.keep_weights(WEIGHTS, b"weights")

@@ -567,7 +567,7 @@ def test_an_upload_is_stopped(tmp_path: Path) -> None:
 
 
 def guard(home: HomeFolder, sha256: Sha256, data: bytes) -> None:
-    with home.guarding(SESSION, sha256) as file:
+    with home.write_peer_snapshot(SESSION, sha256) as file:
         file.write(data)
 
 
@@ -592,7 +592,7 @@ def test_objects_kept_for_others_are_found_at_home_and_discarded_alone(tmp_path:
         effects: list[Effect] = [Admit(session=SESSION, token="t"), Discard(session=SESSION, keep=(), guarded=True)]
         world.machine.answer = lambda e: effects * isinstance(e, Tick)
         world.driver.post(Tick())
-        while await asyncio.to_thread(world.home.guarded, SESSION, names[foreign]) is not None:
+        while await asyncio.to_thread(world.home.peer_snapshot, SESSION, names[foreign]) is not None:
             pass
 
     world.run(drive)

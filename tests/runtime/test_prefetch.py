@@ -15,7 +15,7 @@ from dcnr.errors import CorruptObject
 from dcnr.ids import DatasetId, PeerId
 from dcnr.machine import TensorRef
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.prefetch import RowsAhead
+from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.session.rows import RowOrder, microbatch_rows
 
@@ -53,7 +53,7 @@ class Reader:
     def __init__(self, ahead_bytes: int) -> None:
         self.table = CountedTable(NumpyBackend())
         self.service: Any = Service(self.table)
-        self.ahead = RowsAhead(self.table, Limits(rows_ahead_bytes=ahead_bytes))
+        self.ahead = RowPrefetcher(self.table, Limits(rows_ahead_bytes=ahead_bytes))
 
     async def read(self, step: int, microbatch: int, *, ordered: bool = True, split: str = "train") -> None:
         """Read a microbatch and compare it with what the service gives for it alone."""

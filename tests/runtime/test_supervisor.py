@@ -154,22 +154,22 @@ def test_a_process_that_died_is_started_again_and_recorded(tmp_path: Path) -> No
     told: list[str] = []
     with LocalNetwork(tmp_path, pnodes=0) as net:
         keeper = Restarter(net, told.append)
-        keeper.look(0.0)
+        keeper.poll(0.0)
         assert told == []
         before = net.orchestrator
         os.kill(before.pid, signal.SIGKILL)
         before.process.wait()
-        keeper.look(before.started_at + 100.0)
+        keeper.poll(before.started_at + 100.0)
         assert told == [f"orchestrator (process {before.pid}) ended with SIGKILL: restarting in 1 s"]
-        keeper.look(before.started_at + 100.9)
+        keeper.poll(before.started_at + 100.9)
         assert net.orchestrator is before
-        keeper.look(before.started_at + 101.0)
+        keeper.poll(before.started_at + 101.0)
         after = net.orchestrator
         assert not json.loads((tmp_path / PROCESSES).read_text())["children"][0]["ready"]
-        assert after.look(60.0)
-        keeper.look(before.started_at + 102.0)
+        assert after.poll_ready(60.0)
+        keeper.poll(before.started_at + 102.0)
         assert told[1:] == [f"orchestrator is running again (process {after.pid})"]
-        assert after.last_words() == "", "no warning of a variable that it does not know"
+        assert after.log_tail() == "", "no warning of a variable that it does not know"
         assert (after.peer, net.address) == (before.peer, after.address)
         (child,) = json.loads((tmp_path / PROCESSES).read_text())["children"]
         assert (child["pid"], child["peer"], child["ready"]) == (after.pid, after.peer, True)
@@ -182,15 +182,15 @@ def test_a_process_that_died_is_started_again_and_recorded(tmp_path: Path) -> No
         now = after.started_at + 200.0
         while len(told) < 6:
             net.orchestrator.process.wait()
-            keeper.look(now)
+            keeper.poll(now)
             now += 100.0
-            keeper.look(now)
+            keeper.poll(now)
         pauses = [line.rpartition(" in ")[2] for line in told[:-1]]
         assert pauses == ["1 s", "1 s", "2 s", "4 s", "8 s"]
         assert "5 times in a row immediately after its start" in told[-1]
         assert "home folder" in told[-1]
         assert not net.orchestrator.running
-        keeper.look(now + 1000.0)
+        keeper.poll(now + 1000.0)
         assert len(told) == 6
     assert not (tmp_path / PROCESSES).exists()
 

@@ -169,22 +169,22 @@ def test_a_damaged_snapshot_is_deleted(tmp_path: Path) -> None:
 def test_objects_kept_for_others_lie_apart_and_are_checked(tmp_path: Path) -> None:
     home = HomeFolder(tmp_path)
     other = Sha256(hashlib.sha256(b"other").hexdigest())
-    assert home.guarded(SESSION, SHA256) is None
-    with home.guarding(SESSION, SHA256) as file:
+    assert home.peer_snapshot(SESSION, SHA256) is None
+    with home.write_peer_snapshot(SESSION, SHA256) as file:
         file.write(DATA)
-    with home.guarding(SESSION, other) as file:
+    with home.write_peer_snapshot(SESSION, other) as file:
         file.write(b"other")
     home.keep_snapshot(SESSION, other, b"other")
     assert home.snapshot(SESSION, SHA256) is None
-    home.discard_guarded(SESSION, frozenset([SHA256]))
-    assert home.guarded(SESSION, SHA256) == DATA
-    assert home.guarded(SESSION, other) is None
+    home.discard_peer_snapshots(SESSION, frozenset([SHA256]))
+    assert home.peer_snapshot(SESSION, SHA256) == DATA
+    assert home.peer_snapshot(SESSION, other) is None
     assert home.snapshot(SESSION, other) == b"other"
     path = tmp_path / "guarded" / SESSION / f"{SHA256}.safetensors"
     path.write_bytes(DATA + b"!")
-    assert home.guarded(SESSION, SHA256) is None
+    assert home.peer_snapshot(SESSION, SHA256) is None
     assert not path.exists()
-    home.discard_guarded(SESSION, frozenset())
+    home.discard_peer_snapshots(SESSION, frozenset())
     assert not path.parent.exists()
     home.discard_snapshots(SESSION, frozenset([other]))
     assert home.snapshot(SESSION, other) == b"other"
@@ -193,9 +193,9 @@ def test_objects_kept_for_others_lie_apart_and_are_checked(tmp_path: Path) -> No
 @pytest.mark.parametrize("name", ["../x", "a/b", "", ".hidden", "a\0b"])
 def test_objects_kept_for_others_cannot_leave_their_folder(tmp_path: Path, name: str) -> None:
     home = HomeFolder(tmp_path)
-    with pytest.raises(ValueError, match="name"), home.guarding(SessionId(name), SHA256) as file:
+    with pytest.raises(ValueError, match="name"), home.write_peer_snapshot(SessionId(name), SHA256) as file:
         file.write(DATA)
-    with pytest.raises(ValueError, match="name"), home.guarding(SESSION, Sha256(name)) as file:
+    with pytest.raises(ValueError, match="name"), home.write_peer_snapshot(SESSION, Sha256(name)) as file:
         file.write(DATA)
 
 

@@ -63,7 +63,7 @@ async def serving(path: Path) -> AsyncIterator[tuple[Guard, DataClient]]:
 async def test_a_state_is_put_and_got(tmp_path: Path) -> None:
     async with serving(tmp_path) as (guard, client):
         await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
-        assert await asyncio.to_thread(guard.home.guarded, SESSION, SHA256) == DATA
+        assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) == DATA
         await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)  # Once more is no error.
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, guard.address) == DATA
 
@@ -76,7 +76,7 @@ async def test_states_that_have_to_wait_hold_up_no_other_one(tmp_path: Path) -> 
         async with asyncio.timeout(20), asyncio.TaskGroup() as uploads:
             for sha256, state in zip(hashes, states, strict=True):
                 uploads.create_task(client.put_object(NOBODY, SESSION, sha256, TOKEN, state, guard.address))
-        found = [await asyncio.to_thread(guard.home.guarded, SESSION, sha256) for sha256 in hashes]
+        found = [await asyncio.to_thread(guard.home.peer_snapshot, SESSION, sha256) for sha256 in hashes]
         assert found == states
 
 
@@ -101,7 +101,7 @@ async def test_refusals_come_back_with_their_reasons(tmp_path: Path) -> None:
             await client.put_object(NOBODY, SESSION, SHA256, "another", DATA, guard.address)
         with pytest.raises(CorruptObject):
             await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA[1:], guard.address)
-        assert await asyncio.to_thread(guard.home.guarded, SESSION, SHA256) is None
+        assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) is None
 
 
 async def test_a_full_disk_is_told_after_one_try(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ async def test_a_full_disk_is_told_after_one_try(tmp_path: Path) -> None:
             guard.asked += 1
             raise OSError(28, "No space left on device")
 
-        guard.home.guarding = full  # type: ignore[method-assign]
+        guard.home.write_peer_snapshot = full  # type: ignore[method-assign]
         with pytest.raises(Unavailable, match="No space left"):
             await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
         assert guard.asked == 1
@@ -134,7 +134,7 @@ async def test_an_object_that_cannot_be_read_any_more_ends_its_upload(tmp_path: 
         with pytest.raises(OSError, match="Input/output error"):
             await client.put_object(NOBODY, SESSION, SHA256, TOKEN, Damaged(), guard.address)
         await client.put_object(NOBODY, SESSION, SHA256, TOKEN, DATA, guard.address)
-        assert await asyncio.to_thread(guard.home.guarded, SESSION, SHA256) == DATA
+        assert await asyncio.to_thread(guard.home.peer_snapshot, SESSION, SHA256) == DATA
 
 
 async def test_where_nobody_listens_there_is_no_second_try(tmp_path: Path) -> None:

@@ -194,7 +194,7 @@ def up(
             threading.Event().wait(WATCH_S)
             for child in net.orchestrators:
                 _report_store(child)
-            keeper.look(time.monotonic())
+            keeper.poll(time.monotonic())
 
 
 def _report_start(child: Child) -> None:
@@ -208,7 +208,7 @@ def _report_start(child: Child) -> None:
 
 def _report_store(child: Child) -> None:
     """What an orchestrator has found out about its store and the mirror."""
-    for line in child.news():
+    for line in child.new_log_lines():
         if report := line.partition(" store: ")[2]:
             warn(report)
 

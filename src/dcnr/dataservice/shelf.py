@@ -53,7 +53,7 @@ class Shelf:
     def _find(self, session: SessionId, sha256: Sha256) -> bytes | None:
         """Read a state that is kept for others, or one of this PNode's own, whose VNodes may have moved, or a tensor that it has
         received."""
-        for read in (self._home.guarded, self._home.snapshot, self._home.retained):
+        for read in (self._home.peer_snapshot, self._home.snapshot, self._home.retained):
             if (found := read(session, sha256)) is not None:
                 return found
         return None
@@ -90,7 +90,7 @@ class Shelf:
             file.write(chunk)
 
         def begin() -> tuple[AbstractContextManager[BinaryIO], BinaryIO]:
-            writing = self._home.guarding(session, sha256)
+            writing = self._home.write_peer_snapshot(session, sha256)
             return writing, writing.__enter__()
 
         writing, file = await on_disk(begin)

@@ -13,7 +13,7 @@ from dcnr.protocol.messages import Message, Refusal
 
 
 @dataclass(slots=True)
-class _Stream:
+class _ClientStream:
     """A streaming client. Its queue is bounded, so that a slow client does not affect others."""
 
     queue: asyncio.Queue[tuple[Message, bool]]
@@ -24,7 +24,7 @@ class _Stream:
             self.queue.put_nowait((Refusal(kind="Unavailable", reason=reason), True))
 
 
-class Clients:
+class PendingCalls:
     """Implements :class:`~dcnr.runtime.ports.ClientCalls`."""
 
     def __init__(self, limits: Limits, post: Callable[[Event], None]) -> None:
@@ -32,7 +32,7 @@ class Clients:
         self._post = post
         self._last_request = 0
         self._calls: dict[int, asyncio.Future[Message]] = {}
-        self._streams: dict[int, _Stream] = {}
+        self._streams: dict[int, _ClientStream] = {}
 
     async def call(self, message: Message, *, local: bool = False) -> Message:
         """Pass a call to the state machine and wait for its ``Respond``, for at most ``request_timeout_s``."""
@@ -52,7 +52,7 @@ class Clients:
     async def stream(self, message: Message) -> AsyncIterator[Message]:
         """Pass a streaming call to the state machine. It ends after the last ``Respond``, or with a refusal if the client is too slow."""
         id = self._next_request()
-        stream = _Stream(asyncio.Queue(self._limits.client_queue + 1))  # + 1 for the final message.
+        stream = _ClientStream(asyncio.Queue(self._limits.client_queue + 1))  # + 1 for the final message.
         self._streams[id] = stream
         self._post(Request(id=id, message=message))
         ended = False

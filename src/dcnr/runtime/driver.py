@@ -21,8 +21,8 @@ from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.inference.processes import ServingProcesses
 from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
-from dcnr.runtime.clients import Clients
-from dcnr.runtime.ports import EventSink, Home, Links, ObjectTransfer, Refuses, Store
+from dcnr.runtime.clients import PendingCalls
+from dcnr.runtime.ports import EventSink, Home, Links, ObjectTransfer, RefusalProbe, Store
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.store_effects import StoreEffects
 from dcnr.runtime.tensors import CountedTable
@@ -64,7 +64,7 @@ class Ports:
     register: Callable[[str], Awaitable[Registered]] | None = None
     """The unary call ``Membership.Register`` at an address."""
     # For orchestrators.
-    refuses: Refuses | None = None
+    refuses: RefusalProbe | None = None
     store: Store | None = None
     plan: Callable[[Any], Any] | None = None
     """The placement function, which runs in a thread."""
@@ -84,11 +84,11 @@ class Driver:
         self._draining = False
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self.clients = Clients(limits, self.post)
+        self.clients = PendingCalls(limits, self.post)
         self._orchestrators: dict[PeerId, str] = {}
         """Orchestrators that have answered, with their last address."""
         self._linked: dict[PeerId, e.LinkUp] = {}
-        self._asked_for: dict[PeerId, list[tuple[PeerId, str]]] = {}
+        self._dialing: dict[PeerId, list[tuple[PeerId, str]]] = {}
         """Orchestrators to which a link is being opened, with the names and addresses that the state machine used."""
         self.joined = asyncio.Event()
         """Set at the first link to an orchestrator, when a PNode is ready."""
@@ -196,7 +196,7 @@ class Driver:
     # --- LinkEvents ----------------------------------------------------------------------------------------
 
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None:
-        registered = role != "orchestrator" or peer in self._asked_for
+        registered = role != "orchestrator" or peer in self._dialing
         up = e.LinkUp(peer=peer, incarnation=incarnation, role=role, address=address, registered=registered)
         self._linked[peer] = up
         if role == "orchestrator":
@@ -204,14 +204,14 @@ class Driver:
             if registered:
                 self.joined.set()
         self.post(up)
-        for _, asked in self._asked_for.pop(peer, ()):
+        for _, asked in self._dialing.pop(peer, ()):
             if asked != address:  # Two addresses of one orchestrator were tried; this link ends both attempts.
                 self.post(replace(up, address=asked))
 
     def link_down(self, peer: PeerId, reason: str) -> None:
         # Report a failed attempt with the name that the state machine used, because it may not know the real one yet.
         self._linked.pop(peer, None)
-        for name, address in self._asked_for.pop(peer, [(peer, "")]):
+        for name, address in self._dialing.pop(peer, [(peer, "")]):
             self.post(e.LinkDown(peer=name, reason=reason, address=address))
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:
@@ -229,12 +229,12 @@ class Driver:
     # --- effects out ---------------------------------------------------------------------------------------
 
     @property
-    def _world(self) -> Ports:
+    def _active_ports(self) -> Ports:
         assert self._ports is not None, "run() has not been called"
         return self._ports
 
     def _perform(self, effect: e.Effect) -> None:
-        ports = self._world
+        ports = self._active_ports
         match effect:
             case e.Send(peer=peer, message=message):
                 ports.links.send(peer, message)
@@ -300,11 +300,11 @@ class Driver:
             case e.StopServing(serving=serving, patience_s=patience_s):
                 self._servings.stop(serving, patience_s)
             case e.StoreCreate() | e.StoreGet() | e.StoreList() | e.StoreCheck() | e.StoreCopy() | e.StoreWeights():
-                self._start(self._stored.ask(effect), effect)
+                self._start(self._store_effects.ask(effect), effect)
             case e.StoreDelete(keys=keys):
-                self._start(self._stored.delete(keys), effect)
+                self._start(self._store_effects.delete(keys), effect)
             case e.StoreHint(key=key, data=data, reported=reported):
-                self._start(self._stored.hint(key, data, reported=reported), effect)
+                self._start(self._store_effects.hint(key, data, reported=reported), effect)
             case e.Plan(id=id, problem=problem):
                 self._start(self._plan(id, problem), effect)
             case e.Respond(id=id, message=message, last=last):
@@ -314,12 +314,12 @@ class Driver:
 
     @property
     def _servings(self) -> ServingProcesses:
-        servings = self._world.servings
+        servings = self._active_ports.servings
         assert servings is not None
         return servings
 
     @property
-    def _stored(self) -> StoreEffects:
+    def _store_effects(self) -> StoreEffects:
         assert self._store is not None
         return self._store
 
@@ -340,7 +340,7 @@ class Driver:
 
     async def _register_and_dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         """Register at the first address that answers, then open a link to that orchestrator."""
-        register = self._world.register
+        register = self._active_ports.register
         assert register is not None
         reason = "no address"
         for address in addresses:
@@ -360,14 +360,14 @@ class Driver:
                 self.post(up)
                 return
             else:
-                self._asked_for.setdefault(orchestrator, []).append((peer, address))
-            self._world.links.dial(orchestrator, (address,))
+                self._dialing.setdefault(orchestrator, []).append((peer, address))
+            self._active_ports.links.dial(orchestrator, (address,))
             return
         self.post(e.LinkDown(peer=peer, reason=reason, address=addresses[0] if addresses else ""))
 
     async def _persist(self, key: str, data: bytes) -> None:
         try:
-            await self._loop.run_in_executor(self._fences, self._world.home.persist, key, data)
+            await self._loop.run_in_executor(self._fences, self._active_ports.home.persist, key, data)
         except OSError as error:
             self.post(e.PersistFailed(key=key, reason=str(error)))
         else:
@@ -376,12 +376,12 @@ class Driver:
     # --- an orchestrator's effects -------------------------------------------------------------------------
 
     async def _knock(self, effect: e.Knock) -> None:
-        refuses = self._world.refuses
+        refuses = self._active_ports.refuses
         assert refuses is not None
         refused = await refuses(effect.addresses, effect.hostname)
         self.post(e.Knocked(peer=effect.peer, incarnation=effect.incarnation, refused=refused))
 
     async def _plan(self, id: int, problem: Any) -> None:
-        plan = self._world.plan
+        plan = self._active_ports.plan
         assert plan is not None
         self.post(e.Planned(id=id, answer=await asyncio.to_thread(plan, problem)))

@@ -26,9 +26,9 @@ PIECE_BYTES = 1 << 20
 """Large enough for the speed of disks and hashes, and small for any memory."""
 TEMPORARY = ".{}." + "[0-9a-f]" * 8
 """A glob pattern for the temporary files of :func:`replacing`, to be formatted with a pattern for the name."""
-_NOT_OFFERED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
+_UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 """What a file system answers that cannot do what it is asked for."""
-_told: set[tuple[int, str]] = set()
+_warned: set[tuple[int, str]] = set()
 """Which file systems lack what, as far as the log says it."""
 
 logger = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ def sync_file(descriptor: int) -> bool:
     try:
         os.fsync(descriptor)
     except OSError as error:
-        if error.errno not in _NOT_OFFERED:
+        if error.errno not in _UNSUPPORTED:
             raise
         return False
     return True
@@ -64,7 +64,7 @@ def sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         if not sync_file(descriptor):
-            tell_lack(descriptor, folder, "does not promise that new files survive a power failure")
+            warn_unsupported(descriptor, folder, "does not promise that new files survive a power failure")
     finally:
         os.close(descriptor)
 
@@ -81,18 +81,18 @@ def lock(descriptor: int, path: Path, *, wait: bool = False) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
     except OSError as error:
-        if error.errno not in _NOT_OFFERED:
+        if error.errno not in _UNSUPPORTED:
             raise
-        tell_lack(descriptor, path, "has no locks, so DCNR cannot notice that two processes use the same files")
+        warn_unsupported(descriptor, path, "has no locks, so DCNR cannot notice that two processes use the same files")
         return False
     return True
 
 
-def tell_lack(descriptor: int, path: Path, what: str) -> None:
+def warn_unsupported(descriptor: int, path: Path, what: str) -> None:
     """Log once for each file system what it lacks."""
-    found = os.fstat(descriptor).st_dev, what
-    if found not in _told:
-        _told.add(found)
+    key = os.fstat(descriptor).st_dev, what
+    if key not in _warned:
+        _warned.add(key)
         logger.warning("the file system of %s %s", path, what)
 
 

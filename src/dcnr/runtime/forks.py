@@ -101,7 +101,7 @@ class Forked:
         os.close(self._status)
 
 
-class _Server:
+class _ForkServer:
     """A process that has loaded code and forks itself on request. ``control``: where it is asked. ``process``: ``None`` if another process
     has started it."""
 
@@ -111,20 +111,20 @@ class _Server:
         self._lock = threading.Lock()
 
     @staticmethod
-    def start(loaded: str, environment: Mapping[str, str]) -> _Server:
+    def start(loaded: str, environment: Mapping[str, str]) -> _ForkServer:
         """It ends with this process; what it has forked goes on."""
-        control, its = socket.socketpair()
-        with its:
+        control, child_end = socket.socketpair()
+        with child_end:
             # Its output is a socket, too: Python looks once whether it can seek in it, which no forked process can.
             process = subprocess.Popen(
                 [sys.executable, "-P", "-m", SERVER, loaded],
-                stdin=its.fileno(),
-                stdout=its.fileno(),
+                stdin=child_end.fileno(),
+                stdout=child_end.fileno(),
                 stderr=subprocess.DEVNULL,  # What it cannot load, its children cannot either, and they say so.
                 env=environment,
                 process_group=0,
             )
-        return _Server(control, process)
+        return _ForkServer(control, process)
 
     def fork(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], files: Sequence[int]
@@ -133,10 +133,10 @@ class _Server:
         Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
         request = {"module": module, "arguments": [*arguments], "environment": {**environment}, "folder": _folder()}
         data = json.dumps(request).encode()
-        status, its = os.pipe()
+        status, child_end = os.pipe()
         try:
             with self._lock:
-                socket.send_fds(self._control, [NUMBER.pack(len(data))], [its, *files])
+                socket.send_fds(self._control, [NUMBER.pack(len(data))], [child_end, *files])
                 self._control.sendall(data)
                 answer, handles, _, _ = socket.recv_fds(self._control, NUMBER.size, 1)
             if not answer:
@@ -146,7 +146,7 @@ class _Server:
             self._control.close()  # After an interruption, the answer to another request could come.
             raise
         finally:
-            os.close(its)
+            os.close(child_end)
         return Forked(NUMBER.unpack(answer)[0], handles[0], status)
 
     def end(self) -> None:
@@ -168,8 +168,8 @@ class ForkServers:
     """The servers of this process: one for orchestrators, and one for each way in which PNodes compute."""
 
     def __init__(self) -> None:
-        self._servers: dict[tuple[str, ...], _Server] = {}
-        self._own: _Server | None = None
+        self._servers: dict[tuple[str, ...], _ForkServer] = {}
+        self._own: _ForkServer | None = None
         """The one that has forked this process."""
         self._users = 0
         self._lock = threading.Lock()
@@ -183,7 +183,7 @@ class ForkServers:
         try:
             yield
         finally:
-            ended: list[_Server] = []
+            ended: list[_ForkServer] = []
             with self._lock:
                 self._users -= 1
                 if not self._users:
@@ -218,7 +218,7 @@ class ForkServers:
 
     def inherit(self, control: socket.socket) -> None:
         """This process was forked by a server, which also forks others for it."""
-        self._own = _Server(control)
+        self._own = _ForkServer(control)
 
     def popen_alike(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
@@ -232,11 +232,11 @@ class ForkServers:
                 self._own = None
         return _program(module, arguments, environment, stderr)
 
-    def _server(self, environment: Mapping[str, str], loaded: str) -> _Server:
+    def _server(self, environment: Mapping[str, str], loaded: str) -> _ForkServer:
         key = _key(environment, loaded)
         with self._lock:
             if key not in self._servers:
-                self._servers[key] = _Server.start(loaded, dict(variable.split("=", 1) for variable in key[1:]))
+                self._servers[key] = _ForkServer.start(loaded, dict(variable.split("=", 1) for variable in key[1:]))
             return self._servers[key]
 
     def _forget(self, environment: Mapping[str, str], loaded: str) -> None:

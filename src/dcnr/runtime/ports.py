@@ -78,7 +78,7 @@ class Links(Protocol):
         ...
 
 
-class Refuses(Protocol):
+class RefusalProbe(Protocol):
     async def __call__(self, addresses: tuple[str, ...], hostname: str) -> bool:
         """Whether ``hostname`` is this machine and refuses connections at each of ``addresses``: no program listens there."""
         ...
@@ -151,13 +151,13 @@ class Home(Protocol):
     def delete(self, session: SessionId, objects: Sequence[Sha256], own: bool) -> None:
         """Delete these snapshots; without ``own`` also those that are kept for other PNodes."""
 
-    def guarding(self, session: SessionId, sha256: Sha256) -> AbstractContextManager[BinaryIO]:
+    def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> AbstractContextManager[BinaryIO]:
         """A file for the state of another PNode, which is kept if the block ends without an exception."""
         ...
 
-    def guarded(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
+    def peer_snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
 
-    def discard_guarded(self, session: SessionId, keep: frozenset[Sha256]) -> None:
+    def discard_peer_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None:
         """Delete states that are kept for other PNodes."""
         ...
 

@@ -20,7 +20,7 @@ from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ObjectTransfer, TensorTable
 from dcnr.session.rows import RowOrder
 
-STREAMS_MOST = 8
+BUFFERS_MOST = 8
 """Number of sessions whose rows are kept. A session that has ended makes room for the next one."""
 ROWS_MOST = 1000
 """Finding the order of so many takes some 10 ms."""
@@ -29,25 +29,25 @@ _UNREADABLE = (CorruptObject, InvalidData, NotFound)
 
 
 @dataclass(slots=True)
-class _Stream:
+class _RowBuffer:
     """The rows that one session reads from one orchestrator."""
 
-    reading: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     row_bytes: int = 0
     """Of all columns; 0 = not known yet."""
-    places: dict[int, int] = field(default_factory=dict)
+    positions: dict[int, int] = field(default_factory=dict)
     """The position of each row in ``columns``."""
     columns: tuple[tuple[TensorRef, Any], ...] = ()
     """Tensors with their references, whose handles are released."""
 
 
-class RowsAhead:
+class RowPrefetcher:
     """Keeps at most ``Limits.rows_ahead_bytes`` of each session."""
 
     def __init__(self, table: TensorTable, limits: Limits) -> None:
         self._table = table
         self._limits = limits
-        self._streams: OrderedDict[tuple[Any, ...], _Stream] = OrderedDict()
+        self._buffers: OrderedDict[tuple[Any, ...], _RowBuffer] = OrderedDict()
 
     async def rows(
         self, transfer: ObjectTransfer, peer: PeerId, ref: RowsRef, order: RowOrder | None
@@ -55,61 +55,61 @@ class RowsAhead:
         """See :meth:`~dcnr.runtime.ports.ObjectTransfer.rows`. ``order``: the rows that will be needed after those of ``ref``."""
         if order is None or not ref.rows:
             return await transfer.rows(peer, ref)
-        stream = self._stream(peer, ref, order)
-        async with stream.reading:
-            if all(row in stream.places for row in ref.rows):
-                return self._kept(stream, ref.rows)
-            if stream.row_bytes:
-                most = min(self._limits.rows_ahead_bytes // stream.row_bytes, ROWS_MOST)
+        buffer = self._buffer(peer, ref, order)
+        async with buffer.lock:
+            if all(row in buffer.positions for row in ref.rows):
+                return self._buffered(buffer, ref.rows)
+            if buffer.row_bytes:
+                most = min(self._limits.rows_ahead_bytes // buffer.row_bytes, ROWS_MOST)
                 microbatches = most // len(ref.rows)
                 ahead = order.following((microbatches - 1) * len(ref.rows))
-                if ahead and await self._read(stream, transfer, peer, ref, ahead):
-                    return self._kept(stream, ref.rows)
+                if ahead and await self._read(buffer, transfer, peer, ref, ahead):
+                    return self._buffered(buffer, ref.rows)
             else:
-                found = await transfer.rows(peer, ref)
-                held = [self._table.backend.view(self._table.get(tensor.handle)) for tensor in found]
-                stream.row_bytes = max(1, sum(map(len, held)) // len(ref.rows))
-                return found
+                tensors = await transfer.rows(peer, ref)
+                held = [self._table.backend.view(self._table.get(tensor.handle)) for tensor in tensors]
+                buffer.row_bytes = max(1, sum(map(len, held)) // len(ref.rows))
+                return tensors
         return await transfer.rows(peer, ref)
 
-    def _stream(self, peer: PeerId, ref: RowsRef, order: RowOrder) -> _Stream:
+    def _buffer(self, peer: PeerId, ref: RowsRef, order: RowOrder) -> _RowBuffer:
         key = peer, ref.dataset, ref.split, ref.context, ref.columns, order.seed
-        stream = self._streams.setdefault(key, _Stream())
-        self._streams.move_to_end(key)
-        if len(self._streams) > STREAMS_MOST:
-            self._streams.popitem(last=False)
-        return stream
+        buffer = self._buffers.setdefault(key, _RowBuffer())
+        self._buffers.move_to_end(key)
+        if len(self._buffers) > BUFFERS_MOST:
+            self._buffers.popitem(last=False)
+        return buffer
 
     async def _read(
-        self, stream: _Stream, transfer: ObjectTransfer, peer: PeerId, ref: RowsRef, ahead: Sequence[int]
+        self, buffer: _RowBuffer, transfer: ObjectTransfer, peer: PeerId, ref: RowsRef, ahead: Sequence[int]
     ) -> bool:
         """Read the rows of ``ref`` and those ahead. False: some of them cannot be read."""
         rows = tuple(dict.fromkeys((*ref.rows, *ahead)))
         try:
-            found = await transfer.rows(peer, replace(ref, rows=rows))
+            tensors = await transfer.rows(peer, replace(ref, rows=rows))
         except _UNREADABLE:
             return False
-        stream.places = {row: place for place, row in enumerate(rows)}
-        stream.columns = tuple((tensor, self._table.get(tensor.handle)) for tensor in found)
-        for tensor in found:
+        buffer.positions = {row: position for position, row in enumerate(rows)}
+        buffer.columns = tuple((tensor, self._table.get(tensor.handle)) for tensor in tensors)
+        for tensor in tensors:
             self._table.release(tensor.handle)
         return True
 
-    def _kept(self, stream: _Stream, rows: Sequence[int]) -> tuple[TensorRef, ...]:
+    def _buffered(self, buffer: _RowBuffer, rows: Sequence[int]) -> tuple[TensorRef, ...]:
         return tuple(
-            self._part(tensor, whole, [stream.places[row] for row in rows]) for tensor, whole in stream.columns
+            self._select(tensor, whole, [buffer.positions[row] for row in rows]) for tensor, whole in buffer.columns
         )
 
-    def _part(self, tensor: TensorRef, whole: Any, places: Sequence[int]) -> TensorRef:
+    def _select(self, tensor: TensorRef, whole: Any, positions: Sequence[int]) -> TensorRef:
         """A tensor of its own with some of the rows, as if only they had been read."""
         backend = self._table.backend
         source = backend.view(whole)
         size = len(source) // tensor.shape[0]
-        shape = (len(places), *tensor.shape[1:])
+        shape = (len(positions), *tensor.shape[1:])
         part = backend.empty(shape, tensor.dtype)
         view = backend.view(part)
-        for number, place in enumerate(places):
-            view[number * size : (number + 1) * size] = source[place * size : (place + 1) * size]
+        for number, position in enumerate(positions):
+            view[number * size : (number + 1) * size] = source[position * size : (position + 1) * size]
         return TensorRef(
             handle=self._table.put(part), shape=shape, dtype=tensor.dtype, digest=hashlib.sha256(view).hexdigest()
         )

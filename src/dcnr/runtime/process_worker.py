@@ -32,11 +32,11 @@ PROGRAM = "dcnr.roles.contributing"
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Child:
+class _WorkerProcess:
     watchdog: Watchdog
-    sent: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
+    outbox: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
     """Frames for it; ``None`` = it is to end."""
-    open: dict[int, str] = field(default_factory=dict)
+    pending: dict[int, str] = field(default_factory=dict)
     """Tasks without a result, with the names of their types."""
     thread: threading.Thread | None = None
     process: ChildProcess | None = None
@@ -60,7 +60,7 @@ class ProcessWorker:
         bytes of a task, ``unpack`` a result of bytes."""
         self._start, self._pack, self._unpack = start, pack, unpack
         self._limits, self._backoff = limits, Backoff()
-        self._child: _Child | None = None
+        self._child: _WorkerProcess | None = None
 
     def start(self, loop: asyncio.AbstractEventLoop, post: Callable[[Event], None]) -> None:
         """``post`` is called on the loop's thread with each outcome."""
@@ -69,24 +69,24 @@ class ProcessWorker:
     def submit(self, task: int, what: Any) -> None:
         """The tensors of the task may be released afterwards."""
         if self._child is None:
-            child = self._child = _Child(watchdog=Watchdog(self._limits, self._backoff))
+            child = self._child = _WorkerProcess(watchdog=Watchdog(self._limits, self._backoff))
             child.thread = threading.Thread(target=self._run, args=(child,), name="computing process", daemon=True)
             child.thread.start()
             child.watching = self._loop.create_task(self._watch(child), name="watchdog")
-        self._child.open[task] = type(what).__name__
-        self._child.sent.put(frames.pack(frames.DATA, task, self._pack(what)))
+        self._child.pending[task] = type(what).__name__
+        self._child.outbox.put(frames.pack(frames.DATA, task, self._pack(what)))
 
     def cancel(self, task: int) -> None:
         """Cancel a task that has not started. A running or finished one is not affected."""
-        if self._child is not None and task in self._child.open:
-            self._child.sent.put(frames.pack(frames.END, task))
+        if self._child is not None and task in self._child.pending:
+            self._child.outbox.put(frames.pack(frames.END, task))
 
     def stop(self, timeout_s: float) -> bool:
         """End the process, whatever it computes. Returns False if it did not end in time."""
         child, self._child = self._child, None
         if child is None or child.thread is None:
             return True
-        child.sent.put(None)
+        child.outbox.put(None)
         child.thread.join(timeout_s)
         if not child.thread.is_alive():
             return True
@@ -94,29 +94,29 @@ class ProcessWorker:
             child.process.kill()
         return False
 
-    async def _watch(self, child: _Child) -> None:
+    async def _watch(self, child: _WorkerProcess) -> None:
         """Kill the process if it hangs. Its tasks fail at once, because a process that is stuck in the kernel may never end."""
         while child is self._child:
             await asyncio.sleep(self._limits.worker_check_s)
             if (process := child.process) is not None:
                 cpu_s = await asyncio.to_thread(cpu_seconds, process.pid)
-                if reason := child.watchdog.check(child.open.values(), cpu_s):
+                if reason := child.watchdog.check(child.pending.values(), cpu_s):
                     process.kill()
                     self._ended(child, reason)
 
-    def _run(self, child: _Child) -> None:
+    def _run(self, child: _WorkerProcess) -> None:
         """The thread of a process: starts it, and reads what it says until it ends."""
         reason = ""
         try:
             child.process = self._start()
-            _yield_alike(child.process.pid)
+            _inherit_niceness(child.process.pid)
             writer = threading.Thread(target=_write, args=(child, child.process), daemon=True)
             writer.start()
             assert child.process.stdout is not None
-            with child.process.stdout as told:
-                while (frame := frames.read(told)) is not None:
-                    self._call(self._answered, child, *frame)
-            child.sent.put(None)
+            with child.process.stdout as stdout:
+                while (frame := frames.read(stdout)) is not None:
+                    self._call(self._on_frame, child, *frame)
+            child.outbox.put(None)
             writer.join()
             reason = f"the process that computes has ended with code {child.process.wait()}"
         except (DCNRError, OSError) as error:
@@ -129,15 +129,15 @@ class ProcessWorker:
         except RuntimeError:  # The loop is closed, so nobody needs the outcome any more.
             logger.debug("the loop ended before the process")
 
-    def _answered(self, child: _Child, kind: int, task: int, data: bytes) -> None:
+    def _on_frame(self, child: _WorkerProcess, kind: int, task: int, data: bytes) -> None:
         if kind == frames.ALIVE:
             child.watchdog.blocked()
             return
-        if task not in child.open:  # It has failed already, because the process was killed.
+        if task not in child.pending:  # It has failed already, because the process was killed.
             return
         if kind == frames.STATE:  # It ends after this.
             self._forget(child)
-        child.watchdog.finished(child.open.pop(task))
+        child.watchdog.finished(child.pending.pop(task))
         if kind == frames.END:
             failed = json.loads(data)
             vnode = VNodeId(failed["vnode"]) if failed["vnode"] else None
@@ -145,18 +145,18 @@ class ProcessWorker:
         else:
             self._post(Computed(task=task, result=self._unpack(data)))
 
-    def _ended(self, child: _Child, reason: str) -> None:
+    def _ended(self, child: _WorkerProcess, reason: str) -> None:
         self._forget(child)
-        failed, child.open = child.open, {}
+        failed, child.pending = child.pending, {}
         for task in sorted(failed):
             self._post(ComputeFailed(task=task, reason=reason))
 
-    def _forget(self, child: _Child) -> None:
+    def _forget(self, child: _WorkerProcess) -> None:
         if self._child is child:
             self._child = None
 
 
-def _yield_alike(pid: int) -> None:
+def _inherit_niceness(pid: int) -> None:
     """Let a process leave the processor to others as this one does: those that are forked do not inherit it."""
     if sys.platform != "win32":
         niceness = os.getpriority(os.PRIO_PROCESS, 0)
@@ -165,11 +165,11 @@ def _yield_alike(pid: int) -> None:
                 os.setpriority(os.PRIO_PROCESS, pid, niceness)
 
 
-def _write(child: _Child, process: ChildProcess) -> None:
+def _write(child: _WorkerProcess, process: ChildProcess) -> None:
     assert process.stdin is not None
     try:
         with process.stdin as file:
-            while (frame := child.sent.get()) is not None:
+            while (frame := child.outbox.get()) is not None:
                 rest = memoryview(frame)
                 while rest:  # A pipe without a buffer may take a part.
                     rest = rest[file.write(rest) :]

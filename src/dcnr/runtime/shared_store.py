@@ -23,7 +23,7 @@ class SharedStore(SpaceWatch):
     _shared: frozenset[str] = frozenset()
     """Objects of sessions that were found there."""
 
-    async def _found(self, key: str, read: Callable[[str], Awaitable[T]]) -> T:
+    async def _read_or_shared(self, key: str, read: Callable[[str], Awaitable[T]]) -> T:
         other = shared_key(key)
         if not other:
             return await read(key)
@@ -34,20 +34,20 @@ class SharedStore(SpaceWatch):
             return await read(key)
         except NotFound:
             with suppress(NotFound):
-                found = await read(other)
+                result = await read(other)
                 self._shared = (self._shared if len(self._shared) < _REMEMBERED else frozenset()) | {key}
-                return found
+                return result
             raise
 
     async def size(self, key: str) -> int:
-        return await self._found(key, super().size)
+        return await self._read_or_shared(key, super().size)
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
         read = super().get
-        return await self._found(key, lambda where: read(where, start, length))
+        return await self._read_or_shared(key, lambda where: read(where, start, length))
 
     async def sha256(self, key: str) -> Sha256:
-        return await self._found(key, super().sha256)
+        return await self._read_or_shared(key, super().sha256)
 
     async def signed_get(self, key: str, valid_s: float) -> str | None:
         if shared_key(key):

@@ -34,7 +34,7 @@ from dcnr.session.state_format import OPENING_BYTES_MOST, weights_only
 
 logger = logging.getLogger(__name__)
 
-Question = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
+StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
 
 
 class StoreEffects:
@@ -45,14 +45,14 @@ class StoreEffects:
         self._hints: dict[str, bytes] = {}
         """The newest hint for each key that is being written."""
 
-    async def ask(self, effect: Question) -> None:
+    async def ask(self, effect: StoreRequest) -> None:
         try:
-            event = await self._answer(effect)
+            event = await self._outcome(effect)
         except StoreError as error:
             event = StoreFailed(id=effect.id, reason=str(error))
         self._post(event)
 
-    async def _answer(self, effect: Question) -> Event:
+    async def _outcome(self, effect: StoreRequest) -> Event:
         id = effect.id
         match effect:
             case StoreCreate(key=key, data=data):

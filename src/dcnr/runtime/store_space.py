@@ -17,29 +17,29 @@ _SESSION = re.compile(r"sessions/([^/]+)/")
 class SpaceWatch:
     """A :class:`~dcnr.runtime.ports.Store` that passes every call to another one.
 
-    ``told`` gets :class:`~dcnr.machine.StoreSpace` whenever the store is too full for an object of a session, and when it
+    ``post`` gets :class:`~dcnr.machine.StoreSpace` whenever the store is too full for an object of a session, and when it
     accepts this object later. Other objects prove nothing: a full store may still have room for small ones.
     """
 
-    def __init__(self, store: Store, told: Callable[[Event], None]) -> None:
+    def __init__(self, store: Store, post: Callable[[Event], None]) -> None:
         self.url = store.url
         self._store = store
-        self._told = told
+        self._post = post
         self._refused: dict[SessionId, str] = {}
         """The newest refused object of each session."""
 
     @contextmanager
     def _watched(self, key: str) -> Iterator[None]:
-        found = _SESSION.match(key)
-        if found is None:
+        match = _SESSION.match(key)
+        if match is None:
             yield  # The client that adds networks and data gets the error itself.
             return
-        session = SessionId(found[1])
+        session = SessionId(match[1])
         try:
             yield
         except StoreFull as error:
             self._refused[session] = key
-            self._told(StoreSpace(session=session, reason=str(error)))
+            self._post(StoreSpace(session=session, reason=str(error)))
             raise
         except AlreadyExists:
             self._accepted(session, key)
@@ -49,7 +49,7 @@ class SpaceWatch:
     def _accepted(self, session: SessionId, key: str) -> None:
         if self._refused.get(session) == key:
             del self._refused[session]
-            self._told(StoreSpace(session=session, reason=""))
+            self._post(StoreSpace(session=session, reason=""))
 
     async def create(self, key: str, data: bytes) -> None:
         with self._watched(key):

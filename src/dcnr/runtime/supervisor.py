@@ -60,7 +60,7 @@ class Child:
     log_from: int = 0
     """Position in the log file, in bytes, where the output of this process starts."""
     log_read: int = 0
-    """How many bytes of that output :meth:`news` has returned."""
+    """How many bytes of that output :meth:`new_log_lines` has returned."""
     address: str = ""
     """Its address for this machine; empty until it is ready."""
     listen: str = ""
@@ -96,7 +96,7 @@ class Child:
         """File with its stderr."""
         return self.home / "stderr.log"
 
-    def look(self, timeout_s: float = 0.0) -> bool:
+    def poll_ready(self, timeout_s: float = 0.0) -> bool:
         """Wait for at most ``timeout_s``. Returns whether the process is ready."""
         if not self.ready:
             try:
@@ -104,23 +104,23 @@ class Child:
             except queue.Empty:
                 return False
             if line:
-                said = json.loads(line)
-                self.address, self.peer = said["address"], said["peer"]
-                self.listen = said.get(
+                report = json.loads(line)
+                self.address, self.peer = report["address"], report["peer"]
+                self.listen = report.get(
                     "listen", self.address
                 )  # Processes of the first release do not say this and the next one.
-                self.community = said.get("community", False)
+                self.community = report.get("community", False)
         return self.ready
 
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """The last lines of its log."""
-        return self.said()[-_LOG_TAIL_CHARACTERS:].strip()
+        return self.log_text()[-_LOG_TAIL_CHARACTERS:].strip()
 
-    def said(self) -> str:
+    def log_text(self) -> str:
         """Its warnings and errors."""
         return self.log.read_bytes()[self.log_from :].decode(errors="replace")
 
-    def news(self) -> list[str]:
+    def new_log_lines(self) -> list[str]:
         """The complete lines of its log since the last call."""
         try:
             with self.log.open("rb") as log:
@@ -203,10 +203,10 @@ class LocalNetwork:
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
         """Where each orchestrator listens."""
         self._community = community or bool(strangers) or not listen.startswith(LOOPBACK)
-        self._strangers = strangers or {}
+        self._untrusted = strangers or {}
         self._commands = ["127.0.0.1:0" if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
         """The address of the orchestrator of a community for this machine."""
-        self._invite = self._stranger_invite = ""
+        self._invite = self._untrusted_invite = ""
         """Of a community: by it, the PNodes join. An operator only certifies those that join by the first one."""
         self._memory_bytes = memory_bytes
         self._pnode_listen = pnode_listen
@@ -222,7 +222,7 @@ class LocalNetwork:
         self._first_number = first_number
         """In the names of PNodes."""
         self._switch: Switch | None = None
-        self._held = ExitStack()
+        self._exit_stack = ExitStack()
         self._recorded = False
         self.orchestrators: list[Child] = []
         """PNodes by number. A killed one keeps its place until it is restarted."""
@@ -242,7 +242,7 @@ class LocalNetwork:
 
     def start(self) -> None:
         try:
-            self._held.enter_context(FORK_SERVERS.hold())
+            self._exit_stack.enter_context(FORK_SERVERS.hold())
             if self._pnodes_at_start:  # To load torch takes longest.
                 FORK_SERVERS.prepare(self._environment(), computing(self._threads, self.portable))
             if self._cuttable:
@@ -261,8 +261,8 @@ class LocalNetwork:
             if self._community:
                 self._commands = [child.address for child in self.orchestrators]
                 self._invite = _invite(self._commands[0], trusted=True)
-                if self._strangers:
-                    self._stranger_invite = _invite(self._commands[0], trusted=False)
+                if self._untrusted:
+                    self._untrusted_invite = _invite(self._commands[0], trusted=False)
             for number in range(self._pnodes_at_start):
                 self.pnodes.append(self._spawn_pnode(number))
                 self._on_start(self.pnodes[number])
@@ -311,18 +311,18 @@ class LocalNetwork:
 
     def start_orchestrator(self, number: int = 0) -> Child:
         """Start an orchestrator again, at the same address, after a kill."""
-        return self._ready(self.orchestrators[number])
+        return self._restart_and_wait(self.orchestrators[number])
 
     def start_pnode(self, number: int | None = None) -> Child:
         """Start one more PNode, or number ``number`` again in its old home; waits until it is ready."""
         if number is not None and number < len(self.pnodes):
-            return self._ready(self.pnodes[number])
+            return self._restart_and_wait(self.pnodes[number])
         child = self._spawn_pnode(len(self.pnodes))
         self.pnodes.append(child)
         self._wait_ready(child)
         return child
 
-    def _ready(self, previous: Child) -> Child:
+    def _restart_and_wait(self, previous: Child) -> Child:
         child = self.start_again(previous)
         self._wait_ready(child)
         return child
@@ -374,7 +374,7 @@ class LocalNetwork:
         if self._switch is not None:
             self._switch.stop()
             self._switch = None
-        self._held.close()
+        self._exit_stack.close()
         if self._recorded:  # Otherwise it may belong to another network in the same home.
             (self.home / PROCESSES).unlink(missing_ok=True)
 
@@ -406,7 +406,7 @@ class LocalNetwork:
         arguments = ["orchestrator", "--listen", self._listen[number], "--store", self._store]
         if self._community:
             arguments += ["--commands", self._commands[number]]
-        if any(self._strangers.values()):
+        if any(self._untrusted.values()):
             arguments += ["--charter", str(self._test_charter())]
         return self._spawn(name, [*arguments, *self._mirror, *self._charter, *self._upnp, *self._data_from])
 
@@ -419,10 +419,10 @@ class LocalNetwork:
         return file
 
     def _spawn_pnode(self, number: int) -> Child:
-        invite = self._stranger_invite if number in self._strangers else self._invite
+        invite = self._untrusted_invite if number in self._untrusted else self._invite
         bootstrap = () if invite else ("--bootstrap", self.address)
         arguments = ["pnode", *bootstrap, "--threads", str(self._threads)]
-        if kind := self._strangers.get(number):
+        if kind := self._untrusted.get(number):
             arguments += ["--misbehave", kind]
         arguments += self._low_priority
         machine = self._name or ("" if self._community else socket.gethostname()[:_HOST_CHARACTERS])
@@ -439,7 +439,7 @@ class LocalNetwork:
             arguments += ["--http-proxy", f"http://{name}@{self._switch.address}"]
         else:
             arguments += self._data_from
-        if self._switch is None and number not in self._strangers and not self._store.startswith("s3://"):
+        if self._switch is None and number not in self._untrusted and not self._store.startswith("s3://"):
             arguments += ["--store", self._store]
         # Only orchestrators get the keys of a store elsewhere.
         # Everybody on the machine can read the arguments of a process, and an invite has a key.
@@ -494,12 +494,12 @@ class LocalNetwork:
 
     def _wait_ready(self, child: Child) -> None:
         begun = time.monotonic()
-        if not child.look(_READY_TIMEOUT_S):
+        if not child.poll_ready(_READY_TIMEOUT_S):
             if time.monotonic() - begun >= _READY_TIMEOUT_S:
                 raise Unavailable(f"{child.title} was not ready within {_READY_TIMEOUT_S:g} s; its log is {child.log}")
             child.process.wait()
             raise Unavailable(
-                f"{child.title} ended with exit code {child.process.returncode} before it was ready:\n{child.last_words()}"
+                f"{child.title} ended with exit code {child.process.returncode} before it was ready:\n{child.log_tail()}"
             )
         self.record()
 
@@ -519,8 +519,8 @@ def _invite(address: str, *, trusted: bool) -> str:
 
 def _output(*arguments: str) -> str:
     """What a command prints. It runs in a child process, because this one must not load gRPC."""
-    with tempfile.TemporaryFile() as complaints, FORK_SERVERS.hold():
-        process = FORK_SERVERS.popen("dcnr.cli.main", arguments, os.environ, complaints, ORCHESTRATOR)
+    with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
+        process = FORK_SERVERS.popen("dcnr.cli.main", arguments, os.environ, stderr, ORCHESTRATOR)
         assert process.stdin is not None
         assert process.stdout is not None
         with process.stdin, process.stdout:
@@ -530,9 +530,9 @@ def _output(*arguments: str) -> str:
                 process.kill()
             if code == 0:
                 return process.stdout.read().decode()
-        complaints.seek(0)
-        said = complaints.read().decode(errors="replace").strip()
-    raise Unavailable(f"`dcnr {' '.join(arguments[:2])}` failed: {said}")
+        stderr.seek(0)
+        message = stderr.read().decode(errors="replace").strip()
+    raise Unavailable(f"`dcnr {' '.join(arguments[:2])}` failed: {message}")
 
 
 def _read_first_line(stdout: IO[bytes], lines: queue.Queue[bytes]) -> None:

@@ -36,17 +36,17 @@ def cut(switch: str, name: str, address: str) -> socket.socket:
     """
     host, _, port = switch.rpartition(":")
     try:
-        asking = socket.create_connection((host, int(port)), _TIMEOUT_S)
-        asking.sendall(f"CUT {name} {address}\r\n\r\n".encode())
-        if asking.recv(len(_DONE)) != _DONE:
-            asking.close()
+        control = socket.create_connection((host, int(port)), _TIMEOUT_S)
+        control.sendall(f"CUT {name} {address}\r\n\r\n".encode())
+        if control.recv(len(_DONE)) != _DONE:
+            control.close()
             raise Unavailable(f"{switch} is not the relay of `dcnr up --cuttable`")
     except OSError as error:
         raise Unavailable(f"the relay of `dcnr up --cuttable` at {switch} does not answer: {error}") from error
-    return asking
+    return control
 
 
-class _Way:
+class _SlowDirection:
     """One direction of a slow line."""
 
     def __init__(self, bytes_per_s: float, delay_s: float) -> None:
@@ -77,13 +77,13 @@ class Switch:
         self._delay_s = delay_s
         self._slow = bytes_per_s < math.inf or delay_s > 0
         self._piece_bytes = _SLOW_PIECE_BYTES if self._slow else _PIECE_BYTES
-        self._ways: dict[tuple[str, bool], _Way] = {}
+        self._directions: dict[tuple[str, bool], _SlowDirection] = {}
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="switch", daemon=True)
         self._tasks: set[asyncio.Task[None]] = set()
         self._cuts: list[tuple[str, str]] = []
         """Names and addresses of the processes that are cut off."""
-        self._mended = asyncio.Condition()
+        self._healed = asyncio.Condition()
 
     def start(self) -> None:
         self._server = self._loop.run_until_complete(
@@ -130,7 +130,7 @@ class Switch:
     async def _connect(
         self, name: str, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        await self._passes(name, target)
+        await self._wait_until_uncut(name, target)
         host, _, port = target.rpartition(":")
         try:
             other_reader, other_writer = await asyncio.open_connection(
@@ -159,15 +159,15 @@ class Switch:
     ) -> None:
         with contextlib.suppress(OSError):
             while data := await source.read(self._piece_bytes):
-                await self._passes(name, target)
+                await self._wait_until_uncut(name, target)
                 if self._slow:
-                    way = self._ways.setdefault((name, up), _Way(self._bytes_per_s, self._delay_s))
+                    way = self._directions.setdefault((name, up), _SlowDirection(self._bytes_per_s, self._delay_s))
                     await way.carry(data, sink)
                 else:
                     sink.write(data)
                     await sink.drain()
         # The end of a connection waits for a cut too, and must not overtake earlier bytes.
-        await self._passes(name, target)
+        await self._wait_until_uncut(name, target)
         await asyncio.sleep(self._delay_s)
 
     # --- cuts ----------------------------------------------------------------------------------------------
@@ -179,15 +179,15 @@ class Switch:
             await reader.read()
         finally:
             self._cuts.remove(whom)
-            async with self._mended:
-                self._mended.notify_all()
+            async with self._healed:
+                self._healed.notify_all()
 
-    async def _passes(self, name: str, target: str) -> None:
+    async def _wait_until_uncut(self, name: str, target: str) -> None:
         """Wait until nothing is cut between the two processes."""
         if not self._is_cut(name, target):
             return
-        async with self._mended:
-            await self._mended.wait_for(lambda: not self._is_cut(name, target))
+        async with self._healed:
+            await self._healed.wait_for(lambda: not self._is_cut(name, target))
 
     def _is_cut(self, name: str, target: str) -> bool:
         return any(name == cut_name or target == address for cut_name, address in self._cuts)

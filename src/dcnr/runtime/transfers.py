@@ -35,7 +35,7 @@ from dcnr.machine import (
 from dcnr.protocol.messages import InlineTensor, RowsRef
 from dcnr.runtime.durable import pieces
 from dcnr.runtime.ports import Content, Home, ObjectTransfer
-from dcnr.runtime.prefetch import RowsAhead
+from dcnr.runtime.prefetch import RowPrefetcher
 from dcnr.runtime.retaining import Retainer
 from dcnr.runtime.tensors import CountedTable
 
@@ -63,7 +63,7 @@ class Transfers:
         self._loop = asyncio.get_running_loop()
         # One thread keeps writes in order.
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "snapshots")
-        self._rows_ahead = RowsAhead(table, limits)
+        self._prefetcher = RowPrefetcher(table, limits)
         self.retainer = Retainer(home, table, limits)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
         """Uploads, and objects that are being obtained, by the id of their effect."""
@@ -94,7 +94,7 @@ class Transfers:
                 await self._upload(effect)
                 return Uploaded(id=effect.id)
             case Fetch(id=id, peer=peer, ref=RowsRef() as rows, order=order):
-                return Fetched(id=id, tensors=await self._rows_ahead.rows(self._remote, peer, rows, order))
+                return Fetched(id=id, tensors=await self._prefetcher.rows(self._remote, peer, rows, order))
             case FetchRetained():
                 return Fetched(id=effect.id, tensors=await self._retained(effect))
         raise AssertionError(f"unknown effect {effect!r:.500}")
@@ -107,7 +107,7 @@ class Transfers:
     # --- states --------------------------------------------------------------------------------------------
 
     async def _download(self, effect: Download) -> Event:
-        data = await asyncio.to_thread(self._at_home, effect.session, effect.sha256)
+        data = await asyncio.to_thread(self._read_local, effect.session, effect.sha256)
         local = data is not None
         if data is None:
             data = await self._remote.get_object(
@@ -117,7 +117,7 @@ class Transfers:
 
     async def _obtain(self, effect: Obtain) -> Event:
         # In the thread that also deletes objects, so that one that is found here stays.
-        found = await self._loop.run_in_executor(self._thread, self._at_home, effect.session, effect.sha256)
+        found = await self._loop.run_in_executor(self._thread, self._read_local, effect.session, effect.sha256)
         if found is None:
             data = await self._remote.get_object(
                 effect.peer, effect.session, effect.sha256, effect.token, effect.address
@@ -127,9 +127,9 @@ class Transfers:
             )
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
-    def _at_home(self, session: SessionId, sha256: Sha256) -> bytes | None:
+    def _read_local(self, session: SessionId, sha256: Sha256) -> bytes | None:
         found = self._home.snapshot(session, sha256)
-        return self._home.guarded(session, sha256) if found is None else found
+        return self._home.peer_snapshot(session, sha256) if found is None else found
 
     def _keep(self, effect: Keep) -> tuple[Sha256, int]:
         try:
@@ -166,7 +166,7 @@ class Transfers:
             self._post(TransferFailed(id=id, reason="the upload is not needed any more"))
 
     async def discard(self, effect: Discard) -> None:
-        discard = self._home.discard_guarded if effect.guarded else self._home.discard_snapshots
+        discard = self._home.discard_peer_snapshots if effect.guarded else self._home.discard_snapshots
         try:
             await self._loop.run_in_executor(self._thread, discard, effect.session, frozenset(effect.keep))
         except OSError as error:
@@ -194,12 +194,12 @@ class Transfers:
 
     # --- tensors -------------------------------------------------------------------------------------------
 
-    def _tensor(self, wanted: InlineTensor | TensorRef, data: bytes) -> TensorRef:
+    def _tensor(self, ref: InlineTensor | TensorRef, data: bytes) -> TensorRef:
         """Raises ``ValueError`` if the data do not have the size of the tensor."""
         backend = self._table.backend
-        tensor = backend.empty(wanted.shape, wanted.dtype)
+        tensor = backend.empty(ref.shape, ref.dtype)
         backend.view(tensor)[:] = data
-        return TensorRef(handle=self._table.put(tensor), shape=wanted.shape, dtype=wanted.dtype)
+        return TensorRef(handle=self._table.put(tensor), shape=ref.shape, dtype=ref.dtype)
 
     def fetch_inline(self, id: int, values: tuple[InlineTensor, ...]) -> None:
         try:
@@ -212,9 +212,9 @@ class Transfers:
     async def _retained(self, effect: FetchRetained) -> tuple[TensorRef, ...]:
         found: list[TensorRef] = []
         try:
-            for wanted in effect.tensors:
-                data = await self._read_retained(effect, Sha256(wanted.digest or ""))
-                found.append(replace(self._tensor(wanted, data), digest=wanted.digest))
+            for ref in effect.tensors:
+                data = await self._read_retained(effect, Sha256(ref.digest or ""))
+                found.append(replace(self._tensor(ref, data), digest=ref.digest))
         except (DCNRError, OSError, ValueError) as error:
             for tensor in found:
                 self._table.release(tensor.handle)

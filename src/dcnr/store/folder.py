@@ -32,7 +32,7 @@ from typing import BinaryIO, NoReturn, ParamSpec, TypeVar
 
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
 from dcnr.ids import Sha256
-from dcnr.runtime.durable import lock, sync_file, sync_folder, tell_lack
+from dcnr.runtime.durable import lock, sync_file, sync_folder, warn_unsupported
 from dcnr.store.names import checked, full
 
 _P = ParamSpec("_P")
@@ -259,7 +259,7 @@ class FolderStore:
         with path.open("ab") as guard:
             if not lock(guard.fileno(), path, wait=True):
                 return False
-            tell_lack(guard.fileno(), self.root, "has no hard links, so only one machine may use a store there")
+            warn_unsupported(guard.fileno(), self.root, "has no hard links, so only one machine may use a store there")
             if target.exists():
                 self._taken(key, target)
             os.rename(file.name, target)

@@ -67,13 +67,13 @@ def read_draft(*copies: Sequence[bytes]) -> Draft:
 
     Raises :class:`ProtocolError`, and :class:`Refused` if a version without enough signatures is not the last one.
     """
-    found: dict[bytes, Envelope] = {}
+    by_payload: dict[bytes, Envelope] = {}
     for envelopes in copies:
         for envelope in map(_read, envelopes):
-            found.setdefault(envelope.payload, envelope).signatures.update(envelope.signatures)
-    charters = Charters(id_of(next(iter(found))), open_envelope)
+            by_payload.setdefault(envelope.payload, envelope).signatures.update(envelope.signatures)
+    charters = Charters(id_of(next(iter(by_payload))), open_envelope)
     proposal: Version | None = None
-    for data in map(_to_bytes, found.values()):
+    for data in map(_to_bytes, by_payload.values()):
         if proposal is not None:
             raise Refused(f"{proposal} needs {proposal.lacks}, and another version comes after it")
         version = charters.examine(data)

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from dcnr.runtime.ports import Content
 
 
-class StoredObject:
+class SnapshotFile:
     """Implements :class:`~dcnr.runtime.ports.OpenFile`. Raises ``OSError``."""
 
     def __init__(self, path: Path) -> None:
@@ -90,17 +90,17 @@ class HomeFolder:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = lock_home(path / "lock")
             remove_leftovers(path)  # First, because they may have filled the disk.
-            known = self._named("peer_id")
+            known = self._read_text("peer_id")
             if known is None or not (path / "key").exists():
-                known = self._name(known)
+                known = self._create_identity(known)
             self.peer = PeerId(known)
-            boot = int(self._named("boot") or "0") + 1
+            boot = int(self._read_text("boot") or "0") + 1
             self.persist_own("boot", str(boot).encode())
         except (OSError, ValueError) as error:
             raise Unavailable(f"home folder {path} cannot be used: {error}") from error
         self.incarnation = Incarnation(boot=boot, nonce=secrets.token_hex(16))
 
-    def _name(self, known: str | None) -> str:
+    def _create_identity(self, known: str | None) -> str:
         """Make the key, and the id that follows from it. A home of the first release keeps its id."""
         if known is not None and len(known) == PEER_CHARACTERS:
             raise Unavailable(
@@ -163,9 +163,9 @@ class HomeFolder:
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
         return self._read(self._folder(session), sha256)
 
-    def open_snapshot(self, session: SessionId, sha256: Sha256) -> StoredObject | None:
+    def open_snapshot(self, session: SessionId, sha256: Sha256) -> SnapshotFile | None:
         try:
-            return StoredObject(_object(self._folder(session), sha256))
+            return SnapshotFile(_object(self._folder(session), sha256))
         except FileNotFoundError:
             return None
 
@@ -173,25 +173,25 @@ class HomeFolder:
         _discard(self._folder(session), keep)
 
     def delete(self, session: SessionId, objects: Sequence[Sha256], own: bool) -> None:
-        for folder in (self._folder(session),) if own else (self._folder(session), self._guarded(session)):
+        for folder in (self._folder(session),) if own else (self._folder(session), self._peer_folder(session)):
             for sha256 in objects:
-                (folder / f"{_plain(sha256)}.safetensors").unlink(missing_ok=True)
+                (folder / f"{_safe_name(sha256)}.safetensors").unlink(missing_ok=True)
 
     @contextmanager
-    def guarding(self, session: SessionId, sha256: Sha256) -> Iterator[BinaryIO]:
-        path = self._guarded(session) / f"{_plain(sha256)}.safetensors"
+    def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> Iterator[BinaryIO]:
+        path = self._peer_folder(session) / f"{_safe_name(sha256)}.safetensors"
         path.parent.mkdir(parents=True, exist_ok=True)
         with replacing(path) as file:
             yield file
 
-    def guarded(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        return self._read(self._guarded(session), sha256)
+    def peer_snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
+        return self._read(self._peer_folder(session), sha256)
 
-    def discard_guarded(self, session: SessionId, keep: frozenset[Sha256]) -> None:
-        _discard(self._guarded(session), keep)
+    def discard_peer_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None:
+        _discard(self._peer_folder(session), keep)
 
     def retain(self, session: SessionId, step: int, sha256: Sha256, data: memoryview) -> None:
-        path = self.path / "retained" / _plain(session) / str(step) / _plain(sha256)
+        path = self.path / "retained" / _safe_name(session) / str(step) / _safe_name(sha256)
         if path.exists():
             return
         if self._retained_bytes[session] + len(data) > self._retained_most:
@@ -201,13 +201,13 @@ class HomeFolder:
         self._retained_bytes[session] += len(data)
 
     def retained(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        for path in (self.path / "retained" / _plain(session)).glob(f"*/{_plain(sha256)}"):
+        for path in (self.path / "retained" / _safe_name(session)).glob(f"*/{_safe_name(sha256)}"):
             with suppress(FileNotFoundError):
                 return path.read_bytes()
         return None
 
     def settle(self, session: SessionId, step: int | None) -> None:
-        folder = self.path / "retained" / _plain(session)
+        folder = self.path / "retained" / _safe_name(session)
         for each in folder.glob("*"):
             if step is None or int(each.name) <= step:
                 self._retained_bytes[session] -= sum(file.stat().st_size for file in each.iterdir())
@@ -284,17 +284,17 @@ class HomeFolder:
         return data
 
     def _folder(self, session: SessionId) -> Path:
-        return self.path / "snapshots" / _plain(session)
+        return self.path / "snapshots" / _safe_name(session)
 
-    def _guarded(self, session: SessionId) -> Path:
-        return self.path / "guarded" / _plain(session)
+    def _peer_folder(self, session: SessionId) -> Path:
+        return self.path / "guarded" / _safe_name(session)
 
     def _checked(self, key: str) -> str:
-        if _plain(key) in OWN_NAMES:
+        if _safe_name(key) in OWN_NAMES:
             raise ValueError(f"{key!r} is a reserved name in the home")
         return key
 
-    def _named(self, key: str) -> str | None:
+    def _read_text(self, key: str) -> str | None:
         try:
             return (self.path / key).read_text().strip()
         except FileNotFoundError:
@@ -309,7 +309,7 @@ class HomeObjects:
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
         for kind in ("snapshots", "guarded"):
-            if (data := HomeFolder._read(self._home / kind / _plain(session), sha256)) is not None:
+            if (data := HomeFolder._read(self._home / kind / _safe_name(session), sha256)) is not None:
                 return data
         raise ComputeError(f"object {sha256[:12]} is not in the home")
 
@@ -317,7 +317,7 @@ class HomeObjects:
         digest = hashlib.sha256()
         for piece in pieces(data):
             digest.update(piece)
-        path = _object(self._home / "snapshots" / _plain(session), digest.hexdigest())
+        path = _object(self._home / "snapshots" / _safe_name(session), digest.hexdigest())
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True)
             with replacing(path) as file:
@@ -339,7 +339,7 @@ def community_of(home: Path) -> Remembered | None:
 
 
 def _object(folder: Path, sha256: str) -> Path:
-    return folder / f"{_plain(sha256)}.safetensors"
+    return folder / f"{_safe_name(sha256)}.safetensors"
 
 
 def _discard(folder: Path, keep: frozenset[Sha256]) -> None:
@@ -352,7 +352,7 @@ def _discard(folder: Path, keep: frozenset[Sha256]) -> None:
             path.unlink(missing_ok=True)
 
 
-def _plain(name: str) -> str:
+def _safe_name(name: str) -> str:
     """Check a name from the network. Raises ``ValueError`` if it could lead out of the folder."""
     if not name or name.startswith(".") or not all(c.isascii() and (c.isalnum() or c in "-_.") for c in name):
         raise ValueError(f"{name!r} is not a valid name")

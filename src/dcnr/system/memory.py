@@ -29,7 +29,7 @@ def available_bytes(root: Path = Path("/")) -> int:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Files:
+class _CgroupFiles:
     """Names of the files of a memory cgroup."""
 
     limit: str
@@ -39,13 +39,13 @@ class _Files:
 
 
 _FILES = {
-    "cgroup2": _Files(limit="memory.max", use="memory.current", cache="inactive_file"),
-    "cgroup": _Files(limit="memory.limit_in_bytes", use="memory.usage_in_bytes", cache="total_inactive_file"),
+    "cgroup2": _CgroupFiles(limit="memory.max", use="memory.current", cache="inactive_file"),
+    "cgroup": _CgroupFiles(limit="memory.limit_in_bytes", use="memory.usage_in_bytes", cache="total_inactive_file"),
 }
 """File names by type of file system: version 2, version 1."""
 
 
-def _cgroups(root: Path) -> Iterator[tuple[Path, _Files]]:
+def _cgroups(root: Path) -> Iterator[tuple[Path, _CgroupFiles]]:
     """The folders of this process's memory cgroups, starting with the topmost ones."""
     try:
         memberships = (root / "proc/self/cgroup").read_text().splitlines()
@@ -77,7 +77,7 @@ def _cgroups(root: Path) -> Iterator[tuple[Path, _Files]]:
             yield mount.joinpath(*parts[:depth]), _FILES[filesystem]
 
 
-def _left(folder: Path, files: _Files) -> int:
+def _left(folder: Path, files: _CgroupFiles) -> int:
     """Free memory of a cgroup. File caches count as free. Raises ``OSError`` and ``ValueError``."""
     most, used = (int((folder / name).read_text()) for name in (files.limit, files.use))
     statistics = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())

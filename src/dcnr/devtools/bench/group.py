@@ -48,7 +48,7 @@ class _Group(LocalNetwork):
         while not any(node.capabilities.member_bytes for node in client.nodes()):
             for child in self.pnodes:
                 if not child.running:
-                    raise Unavailable(f"{child.name} has ended:\n{child.last_words()}")
+                    raise Unavailable(f"{child.name} has ended:\n{child.log_tail()}")
             threading.Event().wait(0.1)
 
 

@@ -329,7 +329,7 @@ def under_kills(local: LocalNetwork, following: Following, for_s: float, *, kill
         if kills and killed < len(tokens) and now >= begun + (killed + 0.5) * KILL_EVERY_S:
             local.kill(busiest(local, following.run))
             killed += 1
-        keeper.look(now)
+        keeper.poll(now)
         heard = following.next(0.05)
         if heard is not None and isinstance(heard[1], StepDone):
             stretch = int((heard[0] - begun) // KILL_EVERY_S)
@@ -338,7 +338,7 @@ def under_kills(local: LocalNetwork, following: Following, for_s: float, *, kill
     for number, child in enumerate(local.pnodes):
         if not child.running:
             local.start_pnode(number)
-        elif not child.look(PATIENCE_S):
+        elif not child.poll_ready(PATIENCE_S):
             raise ComputeError(f"{child.name} did not restart; its log is {child.log}")
     return [round(count / KILL_EVERY_S, 1) for count in tokens]
 

@@ -111,7 +111,7 @@ def is_other_certificate(error: DCNRError) -> bool:
 
 
 async def refuses(addresses: tuple[str, ...], hostname: str, timeout_s: float = LIMITS.dial_timeout_s) -> bool:
-    """See :class:`~dcnr.runtime.ports.Refuses`. An address that makes no sense refuses nothing."""
+    """See :class:`~dcnr.runtime.ports.RefusalProbe`. An address that makes no sense refuses nothing."""
     if hostname not in (socket.gethostname(), alias()):
         return False
     for address in addresses:
