@@ -10,12 +10,15 @@ import json
 import lzma
 import struct
 import subprocess
+import sys
 import tarfile
+import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 
 import pyarrow as pa
 import pytest
+import zstandard
 from pyarrow import parquet
 
 from dcnr.data.text import has_text, prepare_text
@@ -134,6 +137,55 @@ class TestText:
             assert read(write(tmp_path / f"{name}.txt.zst", data)) == [LONG], name
         with pytest.raises(InvalidData, match=r"a\.txt\.zst: cannot be read, it may be incomplete"):
             read(write(tmp_path / "a.txt.zst", skipped(bytes(99))[:50]))
+
+    def test_a_zst_file_that_ends_within_any_frame_is_refused(self, tmp_path: Path) -> None:
+        first = zstandard.compress(TEXT.encode())
+        skippable = struct.pack("<II", 0x184D2A50, 5) + b"notes"
+        last = zstandard.ZstdCompressor(write_checksum=True, write_content_size=False).compress(LONG[:2000].encode())
+        data = first + skippable + last
+        complete = {len(first): TEXT, len(first + skippable): TEXT, len(data): TEXT + LONG[:2000]}
+        for size in range(4, len(data) + 1):
+            path = write(tmp_path / "a.txt.zst", data[:size])
+            if size in complete:
+                assert read(path) == [complete[size]]
+            else:
+                with pytest.raises(InvalidData, match=r"a\.txt\.zst: cannot be read, it may be incomplete: Truncated"):
+                    read(path)
+
+    def test_a_damaged_zst_file_is_refused(self, tmp_path: Path) -> None:
+        data = zstandard.ZstdCompressor(write_checksum=True).compress(LONG.encode())
+        for damaged in (data + b"trailing bytes", data[:-1] + bytes([data[-1] ^ 1]), data[:99] + data[199:]):
+            with pytest.raises(InvalidData, match=r"a\.txt\.zst: cannot be read"):
+                read(write(tmp_path / "a.txt.zst", damaged))
+
+    def test_the_window_of_a_zst_file_may_have_128_mib(self, tmp_path: Path) -> None:
+        def with_window(log: int) -> Path:
+            parameters = zstandard.ZstdCompressionParameters(window_log=log)
+            stream = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
+            data = stream.compress(LONG.encode()) + stream.flush()
+            assert zstandard.get_frame_parameters(data).window_size == 1 << log
+            return write(tmp_path / "a.txt.zst", data)
+
+        assert read(with_window(27)) == [LONG]
+        with pytest.raises(InvalidData, match=r"cannot be read.*too much memory"):
+            read(with_window(28))
+
+    def test_the_memory_for_a_zst_file_does_not_depend_on_its_compression_ratio(self, tmp_path: Path) -> None:
+        stream = zstandard.ZstdCompressor().compressobj()
+        data = b"".join(stream.compress(b"a" * (1 << 20)) for _ in range(128)) + stream.flush()
+        corpus = Corpus([write(tmp_path / "a.txt.zst", data)])
+        tracemalloc.start()
+        try:
+            assert sum(len(text) for text, _ in corpus.pieces()) == 128 << 20
+            assert tracemalloc.get_traced_memory()[1] < 32 << 20
+        finally:
+            tracemalloc.stop()
+
+    def test_zst_files_need_no_pyarrow(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setitem(sys.modules, "pyarrow", None)
+        small = write(tmp_path / "a.txt.zst", zstandard.compress(LONG.encode()))
+        plain = write(tmp_path / "a.txt", LONG.encode())
+        assert prepare_text(small, tokenizer="bytes").id == prepare_text(plain, tokenizer="bytes").id
 
     @pytest.mark.parametrize("compression", COMPRESSIONS)
     def test_an_incomplete_file_is_named(self, tmp_path: Path, compression: str) -> None:

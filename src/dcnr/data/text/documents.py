@@ -20,9 +20,12 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
+from zstandard import ZstdError
+
 from dcnr.data.text import json_array
 from dcnr.data.text.chats import told_of_chat
 from dcnr.data.text.recognizing import has_control, other_kind, structure, unmarked
+from dcnr.data.text.zstd_reader import ZstdReader
 from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.file_encoding import MARKS
@@ -47,15 +50,15 @@ _CONVERT = (
 )
 _REPLACE = "Where text is damaged, `dcnr data add --invalid-utf8 replace` puts U+FFFD in the place of invalid sequences"
 TEXT_FIELD = "text"
-_DECOMPRESSED: dict[bytes, Callable[..., Any]] = {
-    b"\x1f\x8b": gzip.open,
-    b"BZh": bz2.open,
-    b"\xfd7zXZ\0": lzma.open,
+_DECOMPRESSORS: dict[bytes, Callable[..., Any]] = {
+    rb"\x1f\x8b": gzip.open,
+    rb"BZh": bz2.open,
+    rb"\xfd7zXZ\0": lzma.open,
+    # A data frame or a skippable frame (RFC 8878), which some programs write first.
+    rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18": ZstdReader,
 }
-"""Beginnings of compressed files, with their readers."""
-_ZSTD = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
-"""How a frame of zst begins: one with data, or one that decoders skip (RFC 8878). Some programs write such a frame first."""
-_DAMAGED = (OSError, EOFError, zlib.error, lzma.LZMAError, ValueError)
+"""Readers of compressed files, by the pattern of their magic number."""
+_DAMAGED = (OSError, EOFError, zlib.error, lzma.LZMAError, ZstdError, ValueError)
 _DECODERS: dict[str, Callable[[bytes, str, bool], tuple[str, int]]] = {
     "utf-8": codecs.utf_8_decode,
     "utf-16-le": codecs.utf_16_le_decode,
@@ -327,24 +330,9 @@ def _opened(path: Path) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
     with raw:
         begin = raw.read(6)
         raw.seek(0)
-        opener = next((found for mark, found in _DECOMPRESSED.items() if begin.startswith(mark)), None)
-        if opener is not None:
-            file = opener(raw)
-        elif _ZSTD.match(begin):
-            file = _zstd(path, raw)
-        else:
-            yield raw, raw
-            return
-        with file:
+        opener = next((opener for magic, opener in _DECOMPRESSORS.items() if re.match(magic, begin)), None)
+        with opener(raw) if opener else raw as file:
             yield file, raw
-
-
-def _zstd(path: Path, raw: IO[bytes]) -> Any:
-    try:
-        import pyarrow
-    except ImportError as error:
-        raise UsageError(f"{path}: zst files need pyarrow: pip install 'dcnr[parquet]'") from error
-    return pyarrow.CompressedInputStream(raw, "zstd")
 
 
 def _read(path: Path, file: IO[bytes], size: int) -> bytes:
