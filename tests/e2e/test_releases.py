@@ -53,7 +53,7 @@ class Half:
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         for vnode, arrays in self.arrays.items():
             ordered = sorted(arrays.items())
-            opening = state_format.opening([(f"param.{name}", "F16", array.shape) for name, array in ordered])
+            opening = state_format.encode_header([(f"param.{name}", "F16", array.shape) for name, array in ordered])
             yield vnode, opening + b"".join(array.tobytes() for _, array in ordered)
 
 

@@ -15,14 +15,14 @@ from dcnr.machine import Event, StoreCheck, StoreChecked, StoredWeights, StoreWe
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_effects import StoreEffects
 from dcnr.session.release import weights_key
-from dcnr.session.state_format import opening
+from dcnr.session.state_format import encode_header
 from dcnr.store.folder import FolderStore
 
 MOMENTUM, WEIGHTS = bytes(range(48)), bytes(range(100, 124))
 
 
 def a_state() -> bytes:
-    return opening([("optim.w.momentum", "F64", (3, 2)), ("param.w", "F32", (3, 2))]) + MOMENTUM + WEIGHTS
+    return encode_header([("optim.w.momentum", "F64", (3, 2)), ("param.w", "F32", (3, 2))]) + MOMENTUM + WEIGHTS
 
 
 def sha256_of(data: bytes) -> Sha256:
@@ -47,7 +47,7 @@ async def asked(store: SharedStore, effect: StoreWeights | StoreCheck) -> Event:
 
 def test_weights_are_copied_without_the_state_of_the_optimizer(tmp_path: Path) -> None:
     store = SharedStore(FolderStore(tmp_path), lambda event: None)
-    state, weights = a_state(), opening([("param.w", "F32", (3, 2))]) + WEIGHTS
+    state, weights = a_state(), encode_header([("param.w", "F32", (3, 2))]) + WEIGHTS
 
     async def scenario() -> None:
         await store.create(session_key(state), state)

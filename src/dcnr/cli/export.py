@@ -82,7 +82,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     from dcnr.model.analysis import analyse
     from dcnr.runtime.durable import replacing
     from dcnr.runtime.tensors import widened
-    from dcnr.session.state_format import NAMES, opening
+    from dcnr.session.state_format import NAMES, encode_header
 
     nodes = analyse(weights.definition).vnodes
     total, done = sum(info.parameter_bytes for info in nodes.values()), 0
@@ -91,7 +91,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
         (f"{vnode}.{spec.name}", "F64", spec.shape) for vnode in weights.vnodes for spec in nodes[vnode].parameters
     ]
     # The dtypes are known when everything has been read, so the opening is written last, into a space where any fits.
-    space = len(opening(widest, metadata)) + 8 * len(widest)
+    space = len(encode_header(widest, metadata)) + 8 * len(widest)
     tensors: list[tuple[str, str, Sequence[int]]] = []
     sizes = Counter[str]()
     with replacing(file, durable=True) as stream:
@@ -108,7 +108,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
                 sizes[dtype] += stream.write(array.tobytes())
             done += nodes[vnode].parameter_bytes
         stream.seek(0)
-        stream.write(opening(tensors, metadata, space))
+        stream.write(encode_header(tensors, metadata, space))
         if progress is not None:
             progress("writing", done, total)
     return sizes.most_common(1)[0][0]

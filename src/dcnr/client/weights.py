@@ -11,7 +11,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes, rewritten
-from dcnr.session.state_format import OPENING_BYTES_MOST, weights_only
+from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 if TYPE_CHECKING:
     import numpy as np
@@ -103,7 +103,7 @@ def _arrays(data: bytes) -> dict[str, Array]:
     from dcnr.runtime.tensors import as_array
 
     # The optimizer's state may be twice as large as the weights, and is not copied.
-    begin, first = weights_only(data[:OPENING_BYTES_MOST])
+    begin, first = weights_only(data[:HEADER_BYTES_MOST])
     tensors = deserialize(begin + memoryview(data)[first:])  # type: ignore[no-untyped-call]
     return {
         key.removeprefix(_WEIGHT): as_array(tensor["data"], _DTYPES[tensor["dtype"]], tensor["shape"])

@@ -6,13 +6,11 @@ alignment than torch's.
 
 from __future__ import annotations
 
-import json
 import math
 import mmap
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 import numpy as np
 import torch
@@ -36,7 +34,7 @@ def opening(
     """The bytes of a state object before its tensors, and the tensors in their order."""
     ordered = sorted(tensors.items())
     described = [(key, _SAFETENSORS[tensor.dtype], tuple(tensor.shape)) for key, tensor in ordered]
-    return state_format.opening(described, metadata), ordered
+    return state_format.encode_header(described, metadata), ordered
 
 
 class StateObject:
@@ -83,23 +81,10 @@ class StateObject:
             self._parts = [memoryview(memory)]
 
 
-def _opened(source: bytes | memoryview) -> tuple[memoryview, dict[str, Any], int]:
-    """The bytes, the header, and the start of the tensors. Raises ``ValueError``."""
-    data = memoryview(source).cast("B")
-    if len(data) < 8:
-        raise ValueError(f"{len(data)} bytes are not a state object")
-    start = 8 + int.from_bytes(data[:8], "little")
-    if start > len(data):
-        raise ValueError("truncated header")
-    header = json.loads(bytes(data[8:start]))
-    if not isinstance(header, dict):
-        raise ValueError("malformed header")
-    return data, header, start
-
-
 def read_weights(source: bytes | memoryview, expected: TensorLayout) -> dict[str, Tensor]:
     """Like :func:`read`, but ignores the tensors of the optimizer, and converts weights of smaller dtypes, which loses nothing."""
-    data, header, start = _opened(source)
+    data = memoryview(source).cast("B")
+    header, start = state_format.read_header(data)
     for key in sorted({key for key in header if key.startswith("param.")} ^ expected.keys()):
         raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
     tensors: dict[str, Tensor] = {}
@@ -129,7 +114,8 @@ def _contains(dtype: str, stored: str) -> bool:
 
 def read(source: bytes | memoryview, expected: TensorLayout, *, with_optimizer: bool) -> dict[str, Tensor]:
     """Read the tensors of a state object into memory that torch allocated. Raises ``ValueError`` with the invalid tensor."""
-    data, header, start = _opened(source)
+    data = memoryview(source).cast("B")
+    header, start = state_format.read_header(data)
     for key in sorted(header.keys() ^ expected.keys()):
         raise ValueError(f"tensor {key!r} is {'not expected' if key in header else 'missing'}")
     tensors: dict[str, Tensor] = {}

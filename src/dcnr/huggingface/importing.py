@@ -32,7 +32,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.runtime.tensors import widened
-from dcnr.session.state_format import opening
+from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
 """Longest sequence unless another one is wanted. Many models take far longer ones, for which most machines lack memory in training."""
@@ -237,6 +237,6 @@ def _joined(pieces: list[Array]) -> Array:
 def _weight_object(parameters: Mapping[str, Array]) -> bytes:
     names = {np.dtype(dtype): name for name, dtype in DTYPES.items()}
     ordered = sorted((f"param.{name}", array) for name, array in parameters.items())
-    begin = opening([(key, names[array.dtype], array.shape) for key, array in ordered])
+    begin = encode_header([(key, names[array.dtype], array.shape) for key, array in ordered])
     # The joined pieces are the only copy.
     return b"".join([begin, *(np.ascontiguousarray(array).data for _, array in ordered)])

@@ -20,6 +20,7 @@ from safetensors import SafetensorError, safe_open
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
+from dcnr.session.state_format import header_end, read_header
 
 Array = NDArray[Any]
 WEIGHTS = "model.safetensors"
@@ -89,12 +90,11 @@ def _tensors(path: Path) -> dict[str, Stored]:
             begin = file.read(len(POINTER))
             if begin == POINTER:
                 raise InvalidData(f"{path}: found {POINTED}")
-            length = int.from_bytes(begin[:8], "little")
         # This checks the header, and that the file has all tensors in full.
         with safe_open(path, "np"):
             pass
         with path.open("rb") as file:
-            header: dict[str, Any] = json.loads(file.read(8 + length)[8:])
+            header, start = read_header(file.read(header_end(begin)))
     except (SafetensorError, OSError) as error:
         raise InvalidData(
             f"{path}: found an incomplete or damaged file ({error}), expected safetensors: fetch it again"
@@ -102,7 +102,7 @@ def _tensors(path: Path) -> dict[str, Stored]:
     header.pop("__metadata__", None)
     return {
         name: Stored(
-            path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=8 + length + entry["data_offsets"][0]
+            path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=start + entry["data_offsets"][0]
         )
         for name, entry in header.items()
     }

@@ -30,7 +30,7 @@ from dcnr.machine import (
 )
 from dcnr.runtime.ports import Store
 from dcnr.session.release import weights_key
-from dcnr.session.state_format import OPENING_BYTES_MOST, weights_only
+from dcnr.session.state_format import HEADER_BYTES_MOST, weights_only
 
 logger = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ class StoreEffects:
     async def _copy_weights(self, source: str) -> tuple[Sha256, int]:
         """Hash and size of the copy. The source is read twice, because the hash of the weights is the copy's name."""
         try:
-            opening, start = weights_only(await self._store.get(source, 0, OPENING_BYTES_MOST))
+            opening, start = weights_only(await self._store.get(source, 0, HEADER_BYTES_MOST))
         except ValueError as error:
             raise CorruptObject(f"{source} is not a state object: {error}") from error
         whole, weights, size = hashlib.sha256(), hashlib.sha256(opening), 0

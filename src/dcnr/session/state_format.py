@@ -15,12 +15,12 @@ NAMES = {"float32": "F32", "float64": "F64", "int64": "I64", "bfloat16": "BF16",
 """dtypes as safetensors names them. Only weights of releases have float16."""
 ITEM_BYTES = {"F32": 4, "F64": 8, "I64": 8, "BF16": 2, "F16": 2, "I8": 1, "I16": 2, "I32": 4}
 _LENGTH = 8
-OPENING_BYTES_MOST = 1 << 20
+HEADER_BYTES_MOST = 1 << 20
 """More than the names of a VNode's tensors need."""
 _WEIGHT = "param."
 
 
-def opening(
+def encode_header(
     tensors: Sequence[tuple[str, str, Sequence[int]]], metadata: Mapping[str, str] | None = None, size_bytes: int = 0
 ) -> bytes:
     """The bytes before the tensors, which are given by key, safetensors dtype and shape, in the order of their bytes.
@@ -39,23 +39,38 @@ def opening(
     return len(text).to_bytes(_LENGTH, "little") + text
 
 
-def weights_only(begin: bytes) -> tuple[bytes, int]:
-    """For the beginning of a state object: what its weights alone begin with, and where they lie in the object, up to its end.
+def header_end(data: bytes | memoryview) -> int:
+    """Offset at which the header of a safetensors file ends and its tensors begin, from the file's first 8 bytes."""
+    return _LENGTH + int.from_bytes(data[:_LENGTH], "little")
 
-    The weights are the last tensors, because ``optim.`` comes before ``param.``. Raises :class:`ValueError` if ``begin`` is not the
-    beginning of a state object, or too short.
-    """
-    start = _LENGTH + int.from_bytes(begin[:_LENGTH], "little")
-    if len(begin) < start:
-        raise ValueError(f"the header ends at byte {start}, found {len(begin)} bytes")
+
+def read_header(data: bytes | memoryview) -> tuple[dict[str, Any], int]:
+    """Returns the header of a safetensors file, with unchecked entries, and the offset of the tensors. Raises ``ValueError``."""
+    if len(data) < _LENGTH:
+        raise ValueError(f"{len(data)} bytes are not a state object")
+    start = header_end(data)
+    if start > len(data):
+        raise ValueError(f"truncated header: it ends at byte {start}, found {len(data)} bytes")
     try:
-        header = json.loads(begin[_LENGTH:start])
-        found = [(key, header[key]["dtype"], header[key]["shape"]) for key in header if key.startswith(_WEIGHT)]
-        firsts = [header[key]["data_offsets"][0] for key, *_ in found]
-        if any(
-            type(number) is not int or number < 0 for number in (*firsts, *(n for *_, shape in found for n in shape))
-        ):
+        header = json.loads(bytes(data[_LENGTH:start]))
+    except RecursionError:
+        header = None
+    if not isinstance(header, dict):
+        raise ValueError("malformed header")
+    return header, start
+
+
+def weights_only(begin: bytes) -> tuple[bytes, int]:
+    """Returns the header for a state object without its optimizer state, and the offset from which the object holds only weights.
+
+    ``optim.`` sorts before ``param.``, so the weights come last. Raises ``ValueError`` unless ``begin`` starts with a whole, valid header.
+    """
+    header, start = read_header(begin)
+    try:
+        weights = [(key, header[key]["dtype"], header[key]["shape"]) for key in header if key.startswith(_WEIGHT)]
+        offsets = [header[key]["data_offsets"][0] for key, *_ in weights]
+        if any(type(n) is not int or n < 0 for n in (*offsets, *(size for *_, shape in weights for size in shape))):
             raise TypeError
-        return opening(found), start + min(firsts, default=0)
-    except (TypeError, KeyError, AttributeError, IndexError, RecursionError) as error:
+        return encode_header(weights), start + min(offsets, default=0)
+    except (TypeError, KeyError, AttributeError, IndexError) as error:
         raise ValueError("malformed header") from error

@@ -87,7 +87,7 @@ class Drawn:
         for vnode, info in rewritten(analyse(self.definition), TRAINING).vnodes.items():
             specs = sorted(info.parameters, key=lambda spec: spec.name)
             if specs:
-                opening = state_format.opening([(f"param.{spec.name}", "F16", spec.shape) for spec in specs])
+                opening = state_format.encode_header([(f"param.{spec.name}", "F16", spec.shape) for spec in specs])
                 numbers = (0.02 * draw.standard_normal(spec.shape, np.float32) for spec in specs)
                 yield vnode, opening + b"".join(array.astype("<f2").tobytes() for array in numbers)
 
