@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.membership.identity import RECORD, PeerRecord, is_signed, may_have, peer_of, read_record, sign
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.runtime.keys import PrivateKey, verify
 
 KEY = PrivateKey(bytes(32))

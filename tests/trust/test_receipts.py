@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.membership.identity import peer_of, sign
+from dcnr.protocol.base import Signed
 from dcnr.protocol.frames import Direction
-from dcnr.protocol.registration import Signed
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.draws import Draw, commitment
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference

@@ -19,7 +19,7 @@ from dcnr.inference.special_tokens import end_tokens
 from dcnr.membership.invite import Invite
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.session.dataset import tokenizer_key
 from dcnr.session.recipe import check_sampling_seed
 from dcnr.session.record import Record, ambiguous

@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.trust.signatures import PEER_CHARACTERS as PEER_CHARACTERS
 from dcnr.trust.signatures import Signer as Signer
 from dcnr.trust.signatures import Verify as Verify

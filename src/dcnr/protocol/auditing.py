@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import Epoch, Instance, PeerId, SessionId, Sha256
+from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.frames import Direction
-from dcnr.protocol.registration import Message, Signed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

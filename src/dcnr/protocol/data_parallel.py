@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import Epoch, Instance, PeerId, SessionId, VNodeId
+from dcnr.protocol.base import Message, Signed
+from dcnr.protocol.pipeline import MetricValue
 from dcnr.protocol.ranges import Ranges
 from dcnr.protocol.references import CostTargets
-from dcnr.protocol.registration import Message, Signed
-from dcnr.protocol.reporting import MetricValue
 from dcnr.protocol.shards import Slice, Summand
 
 
@@ -95,7 +95,7 @@ class Computed(Message):
 
     microbatch: int
     losses: tuple[float, ...]
-    """By cost, in the network's order: as in :class:`~dcnr.protocol.reporting.Loss`."""
+    """By cost, in the network's order: as in :class:`~dcnr.protocol.pipeline.Loss`."""
     squares: tuple[float, ...]
     """Sums of squares of the activations, for the network's ``activation_rms`` metrics in their order."""
     finite: bool

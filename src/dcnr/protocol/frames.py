@@ -1,8 +1,13 @@
-"""The direction of a tensor frame, and the possible answers to it."""
+"""Activations and gradients that travel between pipeline stages, and their acknowledgments."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import IntEnum
+
+from dcnr.ids import Incarnation, Instance, SessionId
+from dcnr.machine import TensorRef
+from dcnr.protocol.base import Message
 
 
 class Direction(IntEnum):
@@ -19,3 +24,36 @@ class FrameStatus(IntEnum):
     """The receiver does not know the session or VNode. The frame is sent again later, because a ticket may be on its way."""
     REFUSED = 4
     """The frame has a wrong dtype, shape or edge."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TensorFrame(Message):
+    """A tensor on an edge: activations in its direction, gradients in the opposite one.
+
+    The key (session, source instance, target instance, edge, direction, step, microbatch) is delivered at least
+    once and consumed once. The same key with another digest is a divergence.
+    """
+
+    session: SessionId
+    edge: int
+    """Index in the network's edges; negative: a serving result (see ``Tickets.results``)."""
+    direction: Direction
+    step: int
+    microbatch: int
+    source_instance: Instance
+    target_instance: Instance
+    target_incarnation: Incarnation
+    tensor: TensorRef
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FrameAck(Message):
+    session: SessionId
+    edge: int
+    direction: Direction
+    step: int
+    microbatch: int
+    source_instance: Instance
+    target_instance: Instance
+    status: FrameStatus
+    reason: str = ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId
-from dcnr.protocol.registration import Message, Signed
+from dcnr.protocol.base import Message, Signed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

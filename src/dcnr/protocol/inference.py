@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from dcnr.ids import NetworkId, PeerId, SessionId, Sha256
-from dcnr.protocol.registration import Message, Signed
+from dcnr.ids import NetworkId, PeerId, SessionId, Sha256, VNodeId
+from dcnr.protocol.base import Message, Signed
+from dcnr.protocol.references import Neighbour, StateRef
 
 STOP, LENGTH = "stop", "length"
 """Why an answer is complete: a stop token was drawn, or it has the tokens that were asked for."""
@@ -153,7 +154,7 @@ class Replica(Message):
     serving_class: str
     """Replicas of the same one give the same tokens."""
     state: str
-    """As in :class:`~dcnr.protocol.registration.ServingState`, as are the next ones."""
+    """As in :class:`~dcnr.protocol.heartbeats.ServingState`, as are the next ones."""
     progress: float
     tokens_per_s: float
     open: int
@@ -190,3 +191,56 @@ class Replicas(Message):
     """Why there is none, and what is done about it."""
     distrusted: tuple[PeerId, ...] = ()
     """PNodes whose results were wrong lately. Clients end what these are answering, and go on elsewhere."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ModelPart(Message):
+    """A part of a model that is split over several PNodes: these VNodes of the form that is served."""
+
+    host: Neighbour
+    vnodes: tuple[VNodeId, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServeModel(Message):
+    """Orders a PNode to answer questions to a model, as its heartbeats report (:class:`ServingState`). Repeated while it is wanted: a PNode
+    ends what no orchestrator has asked for within ``time_to_live_s``, when the running answers are finished."""
+
+    serving: str
+    """Digest of what is served. It is the same at all orchestrators, so that they share one process, and its caches."""
+    token: str
+    """The permission that an :class:`Ask` needs. Those of several orchestrators are valid at the same time, and of each the last two."""
+    definition: bytes
+    """Canonical JSON of the network."""
+    rewrites: tuple[str, ...]
+    """With which it was trained: ``states`` are those of its VNodes after them."""
+    session: SessionId
+    """Whose objects they are."""
+    states: tuple[StateRef, ...]
+    precision: str
+    """Of the weights: ``fp16`` or ``float32``."""
+    time_to_live_s: float
+    vocabulary: int = 0
+    """Number of tokens that the tokenizer has. Others are never drawn. 0 = all that the model has."""
+    name: str = ""
+    """Of the model, for people."""
+    parts: tuple[ModelPart, ...] = ()
+    """All of them in their order, if the model is split. The PNode of the first one is asked. Each gets the states that its part needs."""
+    positions: int = 0
+    """Number of positions that each part caches; 0 = as many as there is memory for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EndServing(Message):
+    """This orchestrator does not need a model there any more. If no other one does, running answers finish, and new ones are refused."""
+
+    serving: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartData(Message):
+    """What the process with a part of a model tells that with another one, number ``part``. Only they read it."""
+
+    serving: str
+    part: int
+    data: bytes

@@ -1,11 +1,11 @@
-"""What other messages refer to: rows, states, PNodes of a placement."""
+"""Values that several messages contain: references to examples, states, VNodes and PNodes, and inline tensors."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from dcnr.ids import DatasetId, Incarnation, PeerId, Sha256, VNodeId
-from dcnr.protocol.registration import Message
+from dcnr.protocol.base import Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,3 +61,22 @@ class CostTargets(Message):
 
     vnode: VNodeId
     count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InlineTensor(Message):
+    """A small input tensor by value (generation's prefix, explicit tensors). ``data`` is little endian, row-major."""
+
+    column: str
+    """The name of the network's input."""
+    shape: tuple[int, ...]
+    dtype: str
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutputRef(Message):
+    vnode: VNodeId
+    slot: int
+    last_position: bool = False
+    """Only the last position of axis 1 is wanted (generation)."""

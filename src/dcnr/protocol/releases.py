@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.protocol.registration import Message
+from dcnr.protocol.base import Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

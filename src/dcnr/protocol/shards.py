@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import Epoch, SessionId, Sha256
+from dcnr.protocol.base import Message
 from dcnr.protocol.ranges import Ranges
 from dcnr.protocol.references import Neighbour
-from dcnr.protocol.registration import Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from typing import Any
 from dcnr.errors import ProtocolError
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.session.recipe import Recipe
 
 

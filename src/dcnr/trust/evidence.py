@@ -18,7 +18,7 @@ from typing import Any
 from dcnr.errors import CorruptObject, ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredState

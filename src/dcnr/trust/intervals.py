@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId, Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.session.log import signed_to_json
 from dcnr.trust.receipts import RECEIPT, Account
 from dcnr.trust.signatures import Verify, is_signed, may_have

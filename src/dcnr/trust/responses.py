@@ -16,8 +16,8 @@ from typing import Any
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
+from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import Ask, Sampling
-from dcnr.protocol.registration import Signed
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
 

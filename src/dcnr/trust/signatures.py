@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from dcnr.ids import PeerId
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 
 Verify = Callable[[bytes, bytes, bytes], bool]
 """Whether the Ed25519 signature fits: (public key, signature, data)."""

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.protocol.auditing import Deviation
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import Account
 

@@ -25,7 +25,7 @@ from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import remove
 from dcnr.orchestrator.series import Series
-from dcnr.protocol.registration import Signed
+from dcnr.protocol.base import Signed
 from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
 from dcnr.trust.draws import Draw
