@@ -63,7 +63,7 @@ class Limits:
     """A worker that is not idle hangs if it returns no result for this many times as long as it ever has. Other programs can slow a
     machine down tenfold."""
     worker_result_s: float = 120.0
-    """Lower bound of that timeout, twice ``answer_step_s``."""
+    """Lower bound of that timeout, twice ``engine_step_s``."""
     worker_first_result_s: float = 3600.0
     """The same for the first task of its kind. A microbatch of 2,048 tokens of a model with a billion parameters takes 20 minutes on a
     slow core."""
@@ -225,13 +225,13 @@ class Limits:
     to a minute."""
     serving_ttl_s: float = 120.0
     """Serving instances are released when they were unused for this long."""
-    serving_look_s: float = 5.0
+    serving_poll_s: float = 5.0
     """How often an orchestrator looks whether a release was promoted, while clients follow what it stands for: one small read."""
     serving_renewal_s: float = 600.0
     """A session that goes on answers with its newest checkpoint, which is loaded at most this often: that takes a PNode some seconds."""
     serving_retry_s: float = 60.0
     """A PNode that could not load a model, or did not answer a client, is not relied on for this long."""
-    answer_silence_s: float = 8.0
+    response_silence_s: float = 8.0
     """A PNode that sends nothing for so long has lost the answer: it sends a sign of life every 2 s."""
     serving_gain: float = 2.0
     """A model is also loaded on a PNode that is this many times as fast as the others. Estimates of speeds are inexact."""
@@ -272,7 +272,7 @@ class Limits:
     """Of the sessions that have ended, a page has the newest ones: more curves cannot be told apart."""
     http_leave_s: float = 3.0
     """After SIGTERM, a gateway finishes open answers for this long. `dcnr up` kills its processes after 5 s."""
-    answer_tokens: int = 2048
+    default_max_tokens: int = 2048
     """Longest answer in a chat if the client does not say how long it may be. PNodes keep memory free for it."""
     template_cpu_s: float = 2.0
     """Computing time of a chat template. Published ones take milliseconds."""
@@ -353,40 +353,40 @@ class Limits:
     download_ahead_bytes: int = 5 << 20
     """Bytes of a download that may have been written but not arrived, and so do not show the speed of the line. gRPC allows 4 MiB
     (measured)."""
-    answers_at_once: int = 16
+    max_num_seqs: int = 16
     """Answers that a process computes together. With GPT-2 on one core, 16 get 165 tokens per second in all, and one gets 29 (measured):
     more would only make each slower."""
-    answer_thread_parameters: int = 16_000_000
+    parameters_per_serving_thread: int = 16_000_000
     """A further thread is used for so many parameters. With fewer, the threads of a busy machine mostly wait for each other."""
-    answers_open: int = 500
+    max_open_requests: int = 500
     """Answers that may be open at a PNode, those that wait included. The last one waits for minutes already."""
-    answer_stops: int = 64
+    max_stop_tokens: int = 64
     """Tokens that can end an answer. Models have up to five."""
-    answer_logprobs: int = 100
+    max_logprobs: int = 100
     """Most probable tokens that are named for each one. Clients ask for up to 20."""
-    answer_alive_s: float = 2.0
+    response_keepalive_s: float = 2.0
     """How often an answer gives a sign of life while it waits, so that a hanging process is noticed."""
-    answer_step_s: float = 60.0
+    engine_step_s: float = 60.0
     """A step that takes longer has hung, and its process gives no more signs of life. On two cores where ten other programs compute, steps of 10 s
     were seen."""
     parts_most: int = 8
     """PNodes between which a model is split that is too large for each of them. Every one adds a transfer to each token."""
-    part_bytes: int = 1 << 20
+    stage_frame_bytes: int = 1 << 20
     """Tensors that go from one part of a split model to the next at a time, in one control frame: 64 rows of a model of width 4,096."""
-    part_silence_s: float = 10.0
+    stage_silence_s: float = 10.0
     """If another part of a split model takes longer for a step, its PNode is lost, and all parts begin anew elsewhere."""
-    answer_audit_share: float = 0.1
+    response_audit_share: float = 0.1
     """Part of the answers of uncertified PNodes that is computed again. That costs about as much as to read them as a prompt, and an answer
     is wrong as a whole or not at all, so a PNode that lies in every answer is found after ten of them on average."""
-    answer_audits: int = 16
+    max_response_audits: int = 16
     """Answers that wait for it at the same time, each with its text in memory. More are not computed again."""
-    answer_finish_s: float = 600.0
+    response_finish_s: float = 600.0
     """When a model is not needed any more, its running answers may take this long: 16,000 tokens with GPT-2 on one core."""
-    prompt_rows: int = 128
+    prefill_token_budget: int = 128
     """Tokens of prompts that are read in a step. More do not make it faster, and others wait for the end of the step."""
-    prompt_rows_beside: int = 32
+    mixed_prefill_token_budget: int = 32
     """The same while others wait for their next tokens, which then come about three times more slowly, but do not stop."""
-    prompt_step_s: float = 3.0
+    prefill_step_s: float = 3.0
     """Slower machines read fewer tokens in a step, so that it takes no longer: signs of life come between steps only."""
     serving_overhead_bytes: int = 250 << 20
     """Memory of a serving process in addition to weights and caches: interpreter and torch."""

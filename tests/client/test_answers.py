@@ -23,7 +23,9 @@ from dcnr.protocol import messages as m
 from dcnr.trust.responses import AnswerReceipt
 from tests.client.fake import FakeNetwork
 
-QUICK = Limits(redial_first_s=0.0, redial_most_s=0.2, answer_silence_s=0.2, client_patience_s=1.0, serving_retry_s=0.2)
+QUICK = Limits(
+    redial_first_s=0.0, redial_most_s=0.2, response_silence_s=0.2, client_patience_s=1.0, serving_retry_s=0.2
+)
 MODEL = canonical_json(analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition()).definition)
 PROMPT = (5, 6, 7)
 

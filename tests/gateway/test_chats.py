@@ -75,7 +75,7 @@ async def test_null_is_the_same_as_absent_and_unknown_fields_are_ignored():
     first, *others = model.asked
     assert others == [first, first]
     assert first["sampling"] == Sampling()
-    assert first["max_tokens"] == model.context - len(first["prompt"]) < LIMITS.answer_tokens
+    assert first["max_tokens"] == model.context - len(first["prompt"]) < LIMITS.default_max_tokens
 
 
 async def test_settings_reach_the_model_over_its_own_defaults():

@@ -22,10 +22,10 @@ TEXT = text_of(DEFINITION, 150)
 ASK = Ask(serving="", token="", prompt=tuple(TEXT[:100]), max_tokens=12, sampling=Sampling(seed=3), logprobs=2)
 
 
-def engine(answers_at_once=4):
+def engine(max_num_seqs=4):
     for slot in range(8):
         DECODER.free(slot)
-    limits = replace(LIMITS, answers_at_once=answers_at_once)
+    limits = replace(LIMITS, max_num_seqs=max_num_seqs)
     return Engine(slots=range(8), positions=40 * 64, context=200, limits=limits)
 
 
@@ -89,7 +89,7 @@ def test_a_stop_token_ends_an_answer():
 
 
 def test_cancelled_answers_make_room():
-    busy = engine(answers_at_once=1)
+    busy = engine(max_num_seqs=1)
     busy.ask(1, ASK)
     busy.ask(2, ASK)
     step(busy)

@@ -89,13 +89,13 @@ def ask(prompt, answer):
     return Ask(serving="", token="", prompt=(5,) * prompt, max_tokens=answer, sampling=Sampling(temperature=0.0))
 
 
-@pytest.mark.parametrize(("rows_per_s", "most"), [(10.0, 30), (1000.0, LIMITS.prompt_rows)])
+@pytest.mark.parametrize(("rows_per_s", "most"), [(10.0, 30), (1000.0, LIMITS.prefill_token_budget)])
 def test_a_slow_machine_gives_signs_of_life_while_it_reads_a_prompt(monkeypatch, rows_per_s, most):
     process = Process(monkeypatch, rows_per_s)
     with pytest.raises(Over):
         process.run(ask(1000, 3))
     assert max(process.steps) == pytest.approx(most, abs=1)
-    assert max(process.steps) / rows_per_s < LIMITS.answer_silence_s - LIMITS.answer_alive_s
+    assert max(process.steps) / rows_per_s < LIMITS.response_silence_s - LIMITS.response_keepalive_s
     assert sum(process.steps) > 1000
 
 
@@ -106,7 +106,7 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
         def step(self, rows, wanted=None, entering=()):
             if self.inbox == [] and len(rows) > 1:
                 for _ in range(50):
-                    self.now += LIMITS.answer_alive_s
+                    self.now += LIMITS.response_keepalive_s
                     self.answers._sign()
             return super().step(rows, wanted, entering)
 
@@ -121,12 +121,12 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
     with pytest.raises(Over):
         process.run(ask(10, 2))
     times = [at for at, _ in signs]
-    assert max(later - at for at, later in pairwise(times)) < LIMITS.answer_silence_s
-    assert LIMITS.answer_step_s - 2 * LIMITS.answer_alive_s <= times[-1] - times[0] < LIMITS.answer_step_s
+    assert max(later - at for at, later in pairwise(times)) < LIMITS.response_silence_s
+    assert LIMITS.engine_step_s - 2 * LIMITS.response_keepalive_s <= times[-1] - times[0] < LIMITS.engine_step_s
 
 
 def test_a_lost_part_is_noticed_while_other_answers_go_on(monkeypatch):
     process = Process(monkeypatch, 1e6, parts=2)
     with pytest.raises(Unavailable, match="another pipeline stage of the model does not answer"):
         process.run(ask(10, 1000), ask(10, 1000))
-    assert process.now < LIMITS.part_silence_s + 1
+    assert process.now < LIMITS.stage_silence_s + 1

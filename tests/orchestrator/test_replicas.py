@@ -462,7 +462,7 @@ def test_a_promoted_release_answers_at_once() -> None:
     bench.follow()
     bench.report(peer)
     bench.step = 2
-    bench.wait(2 * LIMITS.serving_look_s)
+    bench.wait(2 * LIMITS.serving_poll_s)
     bench.report(peer)
     assert bench.told[1].step == 2
 
@@ -486,7 +486,7 @@ def test_newer_weights_have_room_for_all_answers_before_they_take_over() -> None
             )
         bench.look()
 
-    bench.wait(2 * LIMITS.serving_look_s)
+    bench.wait(2 * LIMITS.serving_poll_s)
     assert [len(asked) for asked in bench.asked.values()] == [2, 1]
     load(first)
     assert [len(asked) for asked in bench.asked.values()] == [2, 2]
@@ -502,7 +502,7 @@ def test_weights_that_cannot_be_loaded_do_not_replace_others() -> None:
     bench.report(peer)
     (old,) = bench.asked[peer]
     bench.step = 2
-    bench.wait(2 * LIMITS.serving_look_s)
+    bench.wait(2 * LIMITS.serving_poll_s)
     node = bench.effects.nodes[peer]
     node.servings = tuple(
         m.ServingState(serving=id, state="ready" if id == old else "failed", reason="a file is broken")
@@ -520,7 +520,7 @@ def test_without_room_for_both_the_old_weights_go_when_nobody_waits() -> None:
     bench.follow()
     bench.report(peer, reserved_bytes=ROOM, open=1)
     bench.step = 2
-    bench.wait(3 * LIMITS.serving_look_s)
+    bench.wait(3 * LIMITS.serving_poll_s)
     assert (bench.told[1].step, bench.ready()) == (1, ["one"])
     node = bench.effects.nodes[peer]
     node.foreign_bytes = ROOM  # As a heartbeat says.
@@ -537,7 +537,7 @@ def test_a_name_that_is_gone_is_refused() -> None:
     bench.join("one")
     bench.follow()
     bench.error = UnknownName("it was deleted")
-    bench.wait(2 * LIMITS.serving_look_s)
+    bench.wait(2 * LIMITS.serving_poll_s)
     assert bench.serving() == []
     assert not bench.effects.flows.everywhere
 
@@ -654,7 +654,7 @@ class Anything(RuleBasedStateMachine):
             for peer in bench.serving():
                 bench.report(peer, "ending" if bench.effects.nodes[peer].leaving else "ready")
 
-        bench.wait(LIMITS.serving_retry_s + 3 * LIMITS.serving_look_s, load)
+        bench.wait(LIMITS.serving_retry_s + 3 * LIMITS.serving_poll_s, load)
         possible = any(node.available for node in bench.effects.nodes.values())
         for request, told in bench.told.items():
             assert bool(bench.ready(request)) == possible

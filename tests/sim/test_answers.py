@@ -30,7 +30,7 @@ class Town(Stage):
     """The first PNodes are certified, and every answer is audited. A client follows a release."""
 
     def __init__(self, pnodes: int, certified: int) -> None:
-        limits = Limits(answer_audit_share=1.0, auditor_patience_s=60.0)
+        limits = Limits(response_audit_share=1.0, auditor_patience_s=60.0)
         super().__init__(pnodes=pnodes, certified=certified, limits=limits, recipe=Recipe(steps=1), client_at_s=200.0)
         self.run_for(5.0)
         self.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)))

@@ -180,7 +180,7 @@ class Answers:
         try:
             async with aclosing(self._client.data.answer(replica.addresses, question)) as pieces:
                 while not answer.finish:
-                    async with asyncio.timeout(limits.answer_silence_s):
+                    async with asyncio.timeout(limits.response_silence_s):
                         piece = await anext(pieces, None)
                     if piece is None:
                         raise Unavailable(f"PNode {replica.peer[:12]} has ended the answer too early")

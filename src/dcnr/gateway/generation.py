@@ -134,7 +134,7 @@ def _read_length(fields: Fields, limits: Limits, model: Model, prompt: Sequence[
     name = "max_completion_tokens" if fields.get("max_completion_tokens") is not None else "max_tokens"
     room = model.context - len(prompt)
     if fields.get(name) is None and default is None:
-        length = max(1, min(limits.answer_tokens, room))
+        length = max(1, min(limits.default_max_tokens, room))
     else:
         length = fields.whole(name, default or 0, 0, limits.whole_number)
     if length > room:
@@ -178,7 +178,7 @@ def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
 
 def _read_stop_tokens(fields: Fields, limits: Limits, model: Model) -> tuple[int, ...]:
     given, vocab = fields.get("stop_token_ids") or [], model.tokenizer.vocab
-    most = limits.answer_stops - len(model.ends)
+    most = limits.max_stop_tokens - len(model.ends)
     if (
         not isinstance(given, list)
         or len(given) > most

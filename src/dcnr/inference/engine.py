@@ -55,9 +55,9 @@ class Engine:
             slots=slots,
             blocks=positions // BLOCK,
             block=BLOCK,
-            at_once=min(limits.answers_at_once, len(slots)),
-            rows=limits.prompt_rows,
-            rows_beside=limits.prompt_rows_beside,
+            at_once=min(limits.max_num_seqs, len(slots)),
+            rows=limits.prefill_token_budget,
+            rows_beside=limits.mixed_prefill_token_budget,
         )
         self.context = min(context, self._scheduler.longest)
         """Longest text that it can continue."""

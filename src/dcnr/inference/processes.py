@@ -312,7 +312,7 @@ class ServingProcesses:
 
     async def _answer(self, one: _Process, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
         check(ask, one.context, one.vocabulary, self._limits)
-        if len(one.answers) >= self._limits.answers_open:
+        if len(one.answers) >= self._limits.max_open_requests:
             raise NoCapacity(f"{len(one.answers)} answers are open at this PNode already: try again later")
         number = next(self._numbers)
         answer = one.answers[number] = asyncio.Queue()

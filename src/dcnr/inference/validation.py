@@ -20,8 +20,8 @@ def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
         (ask.prompt and not 0 <= min(ask.prompt) <= max(ask.prompt) < vocabulary, f"the prompt has tokens outside the model's vocabulary of {vocabulary}"),
         # Not a number is in no range.
         *((not least <= value <= most, f"{name} is {value}, expected {least:.10g} to {most:.10g}") for name, value, (least, most) in values),
-        (len(ask.stop) > limits.answer_stops, f"{len(ask.stop)} tokens end the answer, expected at most {limits.answer_stops}"),
-        (ask.logprobs > limits.answer_logprobs, f"logprobs is {ask.logprobs}, expected at most {limits.answer_logprobs}"),
+        (len(ask.stop) > limits.max_stop_tokens, f"{len(ask.stop)} tokens end the answer, expected at most {limits.max_stop_tokens}"),
+        (ask.logprobs > limits.max_logprobs, f"logprobs is {ask.logprobs}, expected at most {limits.max_logprobs}"),
     )  # fmt: skip
     for found, reason in obstacles:
         if found:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from dcnr.inference.stage_messages import Value
     from dcnr.model.network import Network
 
-_SLOTS = 2 * LIMITS.answers_at_once
+_SLOTS = 2 * LIMITS.max_num_seqs
 """Half of them keep the texts of complete answers, which may be continued."""
 _ROWS_LEAST = 8
 """Tokens of prompts in a step, however slow the machine is or may be."""
@@ -114,7 +114,7 @@ def _serve(inbox: Inbox, told: BinaryIO) -> None:
 
 def threads_for(written: Network, most: int) -> int:
     """With which a model is computed. They are a part of the serving class."""
-    return min(most, 1 + written.parameter_count // LIMITS.answer_thread_parameters)
+    return min(most, 1 + written.parameter_count // LIMITS.parameters_per_serving_thread)
 
 
 def load(
@@ -151,7 +151,7 @@ def load(
 
 
 def _state(model: LoadedModel) -> dict[str, Any]:
-    return {"serving_class": model.decoder.kernels.serving_class, "slots": LIMITS.answers_at_once}
+    return {"serving_class": model.decoder.kernels.serving_class, "slots": LIMITS.max_num_seqs}
 
 
 def _compute_part(model: LoadedModel, inbox: Inbox, told: BinaryIO) -> None:
@@ -187,11 +187,11 @@ class _Answers:
 
         self._model, self._inbox, self._told = model, inbox, told
         size, slots = model.positions // model.parts, _SLOTS // model.parts
-        rows = max(1, LIMITS.part_bytes // max(model.row_bytes, 1))
+        rows = max(1, LIMITS.stage_frame_bytes // max(model.row_bytes, 1))
         limits = replace(
             LIMITS,
-            prompt_rows=min(LIMITS.prompt_rows, rows),
-            prompt_rows_beside=min(LIMITS.prompt_rows_beside, rows),
+            prefill_token_budget=min(LIMITS.prefill_token_budget, rows),
+            mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, rows),
         )
         self._groups = [
             Engine(
@@ -249,7 +249,7 @@ class _Answers:
             if not self._away and not any(group.running + group.waiting for group in self._groups):
                 self._tell_load(at_once=True)
             try:
-                frame = self._inbox.get(timeout=LIMITS.answer_alive_s if self._away else None)
+                frame = self._inbox.get(timeout=LIMITS.response_keepalive_s if self._away else None)
             except Empty:
                 self._went_on_at = time.monotonic()
                 self._look()
@@ -292,7 +292,7 @@ class _Answers:
         from dcnr.inference.stage_messages import pack_work
 
         model, begun = self._model, time.perf_counter()
-        work = group.begin(max(_ROWS_LEAST, int(LIMITS.prompt_step_s * self._rows_per_s)))
+        work = group.begin(max(_ROWS_LEAST, int(LIMITS.prefill_step_s * self._rows_per_s)))
         tensors = compute(model.decoder, work)
         if model.parts == 1:
             self._finish(group, choose(tensors[0], work.questions, model.vocabulary), begun, work)
@@ -328,14 +328,14 @@ class _Answers:
 
     def _give_signs(self, over: threading.Event) -> None:
         """Runs in a thread of its own, because a step can take long while others use the processor, for example to load newer weights."""
-        while not over.wait(LIMITS.answer_alive_s):
+        while not over.wait(LIMITS.response_keepalive_s):
             self._sign()
 
     def _sign(self) -> None:
         now = time.monotonic()
-        if now - self._went_on_at < LIMITS.answer_step_s:
+        if now - self._went_on_at < LIMITS.engine_step_s:
             for number, at in list(self._said_at.items()):
-                if now - at >= LIMITS.answer_alive_s:
+                if now - at >= LIMITS.response_keepalive_s:
                     self._told.write(frames.pack(frames.DATA, number))
             self._told.flush()
 
@@ -343,7 +343,7 @@ class _Answers:
         """Raises :class:`Unavailable` if an answer has no future, whatever else there is to do."""
         if (
             time.perf_counter() - min((begun for begun, _ in self._away.values()), default=math.inf)
-            > LIMITS.part_silence_s
+            > LIMITS.stage_silence_s
         ):
             raise Unavailable("a PNode with another pipeline stage of the model does not answer")
         self._tell_load()

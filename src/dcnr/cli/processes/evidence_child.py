@@ -220,7 +220,7 @@ def drawn_again(evidence: WrongAnswer, objects: Mapping[Sha256, bytes], threads:
         slots=range(1),
         positions=model.positions,
         context=model.decoder.context,
-        limits=replace(LIMITS, answers_at_once=1),
+        limits=replace(LIMITS, max_num_seqs=1),
     )
     try:
         check_question(ask, engine.context, model.read, LIMITS)

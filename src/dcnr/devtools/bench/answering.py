@@ -178,7 +178,7 @@ async def _load_twice(net: AsyncClient, answers: Answers) -> None:
                 async for _ in pieces:
                     pass
 
-    questions = [asyncio.create_task(ask(seed)) for seed in range(LIMITS.answers_at_once + 1)]
+    questions = [asyncio.create_task(ask(seed)) for seed in range(LIMITS.max_num_seqs + 1)]
     try:
         while len(await loaded(net)) < 2:
             await asyncio.wait(questions, timeout=0.5)

@@ -60,14 +60,14 @@ class AnswerAudits:
             if key != signed.key.hex():
                 raise ProtocolError(f"PNode {answer.peer[:12]} has another key")
         served, limits = self._models.served(answer.serving), effects.limits
-        drawn = int(effects.draw_key(), 16) < limits.answer_audit_share * 2**128
+        drawn = int(effects.draw_key(), 16) < limits.response_audit_share * 2**128
         if (
             drawn
             and served is not None
             and answer.tokens
             and not answer.audit
             and answer.id not in self._audited
-            and len(self._audited) < limits.answer_audits
+            and len(self._audited) < limits.max_response_audits
             and answer.peer in effects.nodes
             and answer.peer not in effects.nodes.distrusted
             and not self._auditors.is_trusted(answer.peer)

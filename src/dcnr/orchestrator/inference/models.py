@@ -119,7 +119,7 @@ class ServedModels:
         """Look for newer weights for as long as somebody follows the name."""
         limits = self._effects.limits
         while True:
-            await self._effects.pause(limits.serving_look_s)
+            await self._effects.pause(limits.serving_poll_s)
             if self._followed.get((followed.name, followed.precision)) is not followed:
                 return
             newest = followed.next or followed.served

@@ -154,7 +154,7 @@ class Servings:
                 reason = f"the model needs {mb(least)}, and {mb(free)} are free"
             else:
                 # Half of the rest stays free for training.
-                more = 0 if message.positions else min((free - least) // 2, needs.text * limits.answers_at_once)
+                more = 0 if message.positions else min((free - least) // 2, needs.text * limits.max_num_seqs)
                 model.cache_bytes = needs.least + more
                 model.reserved_bytes = needs.fixed + model.cache_bytes
         if reason:
@@ -228,7 +228,7 @@ class Servings:
                 continue
             if ending:
                 model.ending = ending
-                patience_s = limits.leave_patience_s if away else limits.answer_finish_s
+                patience_s = limits.leave_patience_s if away else limits.response_finish_s
                 self._out.append(StopServing(serving=serving, patience_s=patience_s))
                 self._announce()
                 continue
