@@ -18,7 +18,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluations import Answer
+from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.placement.problem import Placement
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
@@ -91,7 +91,7 @@ class Evaluation:
     targets: tuple[m.CostTargets, ...]
     """Total of all batches."""
     top_k: int
-    then: Answer
+    then: OnEvaluated
     losses: dict[tuple[int, int], float] = field(default_factory=dict)
     correct: dict[tuple[int, int], tuple[int, ...]] = field(default_factory=dict)
     sent: int = 0
@@ -218,7 +218,7 @@ class Serving:
         return readable[-1] if readable else Base()
 
     def evaluate(
-        self, owner: Owner, base: Base, most_rows: int, then: Answer, top_k: int = 0, operator: str = ""
+        self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, top_k: int = 0, operator: str = ""
     ) -> None:
         """Compute the loss and the accuracy of a commit on the first held-out rows. ``top_k`` 0 = as in the recipe. ``operator``: only use
         PNodes that this one certifies.

@@ -21,7 +21,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluations import Answer
+from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id
 from dcnr.orchestrator.series import Series
@@ -56,7 +56,7 @@ LOSS_UNIT = 0.001
 class Evaluate(Protocol):
     """See :meth:`dcnr.orchestrator.inference.serving.Serving.evaluate`."""
 
-    def __call__(self, owner: Owner, base: Base, most_rows: int, then: Answer, *, operator: str) -> None: ...
+    def __call__(self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, *, operator: str) -> None: ...
 
 
 class StoredReleases:

@@ -114,7 +114,7 @@ def _continue(owner: Owner, found: Standing, adoption: Adoption) -> None:
     steps.reopen(found.last_opened)
     opened_step = found.last_opened[0] if found.last_opened is not None else found.done_step
     owner.checkpoints.adopt(adoption.answers, found.snapshot_at, opened_step)
-    owner.evaluations.go_on_from(owner.checkpoints.newest_due())
+    owner.evaluations.resume_after(owner.checkpoints.newest_due())
     owner.become(Phase.RUNNING)
     for step, loss in sorted(found.losses.items()):
         owner.history.add(step, loss, found.scales.get(step, 1.0), {})

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.findings import TRAINING_FLOPS
-from dcnr.orchestrator.inference.evaluations import results_in
+from dcnr.orchestrator.inference.evaluation_schedule import results_in
 from dcnr.orchestrator.steps.targets import UNCOUNTED, load_targets
 from dcnr.session import events
 from dcnr.session.log import log_key

@@ -25,7 +25,7 @@ from dcnr.orchestrator.audit.pipeline.twins import Twins
 from dcnr.orchestrator.data_parallel.contributors import Contributors
 from dcnr.orchestrator.data_parallel.updaters import Updaters
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluations import Answer, Evaluations
+from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule, OnEvaluated
 from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.session.adoption import Takeover, acquire
@@ -50,7 +50,7 @@ from dcnr.session.log import Base, Kind, SessionState, extended
 from dcnr.session.recipe import Recipe
 from dcnr.session.record import Record
 
-Evaluate = Callable[["Owner", Base, int, Answer], None]
+Evaluate = Callable[["Owner", Base, int, OnEvaluated], None]
 
 
 class Owner:
@@ -110,7 +110,7 @@ class Owner:
         self.placing = Placing(self, required((network, self.network), record.catalogue, record.node_types))
         self.moves = Moves(self)
         self.opens = Opens(effects=effects, id=id, network=self.network, record=record, targets=targets)
-        self.evaluations = Evaluations(
+        self.evaluations = EvaluationSchedule(
             recipe=lambda: self.recipe,
             compute=lambda base, rows, then: evaluate(self, base, rows, then),
             emit=self.emit,

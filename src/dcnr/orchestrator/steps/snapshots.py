@@ -13,7 +13,7 @@ from typing import Generic, Protocol, TypeVar
 from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.evaluations import Evaluations
+from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.step import StepMachine
@@ -46,7 +46,7 @@ class SnapshotOwner(Protocol):
         """Open microbatches again: nothing waits for a snapshot any more."""
 
     @property
-    def evaluations(self) -> Evaluations: ...
+    def evaluations(self) -> EvaluationSchedule: ...
 
     def place_if_needed(self) -> None:
         """Replace hosts that were lost, and finish a move that waited, while a commit was being written."""

@@ -10,12 +10,12 @@ from dcnr.session.events import Evaluated
 from dcnr.session.log import Base, Entry
 from dcnr.session.recipe import Recipe
 
-Answer = Callable[[Evaluated | str], None]
+OnEvaluated = Callable[[Evaluated | str], None]
 """Gets the result, or the reason why there is none."""
 
 
 def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
-    """The results that :meth:`Evaluations.logged` has put into a stored log entry, by step. A malformed entry has none."""
+    """The results that :meth:`EvaluationSchedule.logged` has put into a stored log entry, by step. A malformed entry has none."""
     try:
         body = Entry.from_bytes(entry).body
         return {int(data["step"]): data for data in (*body.get("earlier_validations", ()), body["validation"])}
@@ -23,14 +23,14 @@ def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
         return {}
 
 
-class Evaluations:
+class EvaluationSchedule:
     """``compute`` gets a commit, the largest number of rows, and a callback. ``emit`` gets the result, then ``over`` is called."""
 
     def __init__(
         self,
         *,
         recipe: Callable[[], Recipe],
-        compute: Callable[[Base, int, Answer], None],
+        compute: Callable[[Base, int, OnEvaluated], None],
         emit: Callable[[Evaluated], None],
         over: Callable[[], None],
     ) -> None:
@@ -54,7 +54,7 @@ class Evaluations:
             return {}
         return {"validation": self.newest, **({"earlier_validations": earlier} if earlier else {})}
 
-    def go_on_from(self, step: int) -> None:
+    def resume_after(self, step: int) -> None:
         """A previous owner has evaluated everything up to the commit of ``step``."""
         every = self._recipe().eval_every
         if every:
@@ -68,7 +68,7 @@ class Evaluations:
             self._last = base
         if not due or self.busy:
             return
-        self.go_on_from(base.step)
+        self.resume_after(base.step)
         self.busy = True
 
         def evaluated(found: Evaluated | str) -> None:
