@@ -12,18 +12,15 @@ import secrets
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-from dcnr.client.replicas import Model, Replicas
+from dcnr.client.replicas import Model, OrchestratorClient, Replicas
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.responses import AnswerReceipt
-
-if TYPE_CHECKING:
-    from dcnr.client.requests import Requests
 
 _SEEDS = 2**31
 _ATTEMPTS = 8
@@ -61,7 +58,7 @@ class _Failure:
 class Answers:
     """Use it as an asynchronous context manager for as long as there may be questions. Without any, it costs nothing."""
 
-    def __init__(self, client: Requests, target: str, precision: str = "") -> None:
+    def __init__(self, client: OrchestratorClient, target: str, precision: str = "") -> None:
         """``target``: a release, ``current``, a session or a model. ``precision``: of the weights, ``fp16`` or ``float32``."""
         self._client = client
         self._target = target

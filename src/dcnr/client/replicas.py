@@ -4,19 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from dcnr.client.orchestrators import Reply
+from dcnr.client.ports import DataCalls
+from dcnr.config import Limits
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import NetworkId, PeerId
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release
 
-if TYPE_CHECKING:
-    from dcnr.client.requests import Requests
+
+class OrchestratorClient(Protocol):
+    """The part of :class:`~dcnr.client.requests.Requests` that inference needs."""
+
+    limits: Limits
+
+    @property
+    def data(self) -> DataCalls: ...
+
+    async def expect(self, message: m.Message, kind: type[Reply]) -> Reply: ...
+
+    def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +54,7 @@ class Model:
 class Replicas:
     """Follows the replicas of one model while somebody uses them."""
 
-    def __init__(self, client: Requests, target: str, precision: str) -> None:
+    def __init__(self, client: OrchestratorClient, target: str, precision: str) -> None:
         self.ready: tuple[m.Replica, ...] = ()
         """Those that answer now."""
         self.distrusted: frozenset[PeerId] = frozenset()

@@ -69,7 +69,7 @@ class _Process:
 
 
 class ServingProcesses:
-    """Implements :class:`~dcnr.runtime.ports.Answers`. Call it on the loop's thread."""
+    """Implements :class:`~dcnr.runtime.ports.InferenceService`. Call it on the loop's thread."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class ServingProcesses:
         if (one := self._running.get(serving)) is not None:
             one.tokens, one.read = tokens, read
 
-    def take(self, peer: PeerId, message: PartData) -> None:
+    def pass_stage_data(self, peer: PeerId, message: PartData) -> None:
         """Dropped unless it comes from the part before. Then that one notices the silence."""
         one = self._running.get(message.serving)
         if one is None or one.told.state != "ready" or not 0 <= message.part < len(one.model.parts):
@@ -114,7 +114,6 @@ class ServingProcesses:
     def serve(
         self, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
     ) -> Coroutine[Any, Any, None]:
-        """Serve a model until it is stopped, or fails. It can be stopped before the returned work has begun."""
         model: ServeModel = effect.model
         told = Served(serving=model.serving, state="loading")
         one = _Process(model=model, told=told, watchdog=Watchdog(self._limits, self._backoff))

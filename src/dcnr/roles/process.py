@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from dcnr.data.remote.buckets import Buckets
     from dcnr.data.remote.files import Sources
     from dcnr.runtime.driver import Driver
-    from dcnr.runtime.ports import Answers, ClientCalls, DataService, EventSink, ObjectService
+    from dcnr.runtime.ports import ClientCalls, DataService, EventSink, InferenceService, ObjectService
     from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.credentials import Security
     from dcnr.transport.grpc.link import Pace
@@ -112,7 +112,7 @@ async def listen_on(
     commands: str = "",
     pace: Pace | None = None,
     relay: Relay | None = None,
-    answers: Answers | None = None,
+    answers: InferenceService | None = None,
 ) -> LinkHub:
     """Listen on the first free candidate. Raises :class:`AddressInUse` if there is none."""
     from dcnr.system.home_cleanup import SOCKETS

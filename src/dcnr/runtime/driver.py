@@ -19,10 +19,9 @@ from dcnr import machine as e
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.inference.processes import ServingProcesses
 from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
 from dcnr.runtime.clients import PendingCalls
-from dcnr.runtime.ports import EventSink, Home, Links, ObjectTransfer, RefusalProbe, Store
+from dcnr.runtime.ports import EventSink, Home, InferenceService, Links, ObjectTransfer, RefusalProbe, Store
 from dcnr.runtime.process_worker import ProcessWorker
 from dcnr.runtime.store_effects import StoreEffects
 from dcnr.runtime.tensors import CountedTable
@@ -60,7 +59,7 @@ class Ports:
     """Called when a session has ended here, to release its memory."""
     admit: Callable[[SessionId, str], None] | None = None
     """Lets other PNodes with a token store states of a session here and read them."""
-    servings: ServingProcesses | None = None
+    servings: InferenceService | None = None
     register: Callable[[str], Awaitable[Registered]] | None = None
     """The unary call ``Membership.Register`` at an address."""
     # For orchestrators.
@@ -294,7 +293,7 @@ class Driver:
             case e.Permit(serving=serving, tokens=tokens, read=read):
                 self._servings.permit(serving, tokens, read)
             case e.PassPart(peer=peer, message=message):
-                self._servings.take(peer, message)
+                self._servings.pass_stage_data(peer, message)
             case e.DrawAgain():
                 self._start(self._servings.draw_again(effect, self.post), effect)
             case e.StopServing(serving=serving, patience_s=patience_s):
@@ -313,7 +312,7 @@ class Driver:
                 raise AssertionError(f"unknown effect {effect!r:.500}")
 
     @property
-    def _servings(self) -> ServingProcesses:
+    def _servings(self) -> InferenceService:
         servings = self._active_ports.servings
         assert servings is not None
         return servings

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
-from dcnr.machine import Handle, HomeScanned, TensorRef
-from dcnr.protocol.messages import Ask, Message, RowsRef, Signed, TensorFrame
+from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
+from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 from dcnr.session.dataset import Column, Manifest
 
 
@@ -302,19 +302,33 @@ class ObjectService(Protocol):
         ...
 
 
-class Answers(Protocol):
-    """Passes questions from the service of a PNode to the process that computes the answers."""
+class InferenceService(Protocol):
+    """A PNode's serving processes, one per model. The driver passes them effects, and the gRPC server inference requests."""
+
+    def serve(
+        self, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
+    ) -> Coroutine[Any, Any, None]:
+        """Serves a model until it is stopped or fails. It can be stopped before the returned coroutine has started."""
+        ...
+
+    def permit(self, serving: str, tokens: tuple[str, ...], read: str = "") -> None: ...
+
+    def pass_stage_data(self, peer: PeerId, message: PartData) -> None: ...
+
+    async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None: ...
+
+    def stop(self, serving: str, patience_s: float) -> None: ...
 
     def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
-        """``data``: the question as protobuf. So are the parts of the answer (``Answered``). Closing the generator ends the work.
+        """Streams the response to a request. ``data`` (``Ask``) and the chunks (``Answered``) are protobuf. Closing the generator aborts.
 
         Raises :class:`~dcnr.errors.Unavailable` if the model is not served here, :class:`~dcnr.errors.Refused` for a wrong token,
-        :class:`~dcnr.errors.UsageError` for a question that cannot be answered, and :class:`~dcnr.errors.NoCapacity`.
+        :class:`~dcnr.errors.UsageError` for an invalid request, and :class:`~dcnr.errors.NoCapacity`.
         """
         ...
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
-        """What this PNode signs about an answer; ``None`` = it has no key, or does not serve the model any more."""
+        """This PNode's signed receipt for a response; ``None`` = it has no key, or does not serve the model any more."""
         ...
 
 

@@ -27,7 +27,7 @@ from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import Pieces
 from dcnr.membership.reachability import join_address
 from dcnr.protocol.messages import Refusal, Register
-from dcnr.runtime.ports import Answers, ClientCalls, DataService, ObjectService
+from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
@@ -124,7 +124,7 @@ async def serve(
     objects: ObjectService | None = None,
     commands: str = "",
     relay: Relay | None = None,
-    answers: Answers | None = None,
+    answers: InferenceService | None = None,
 ) -> Server:
     """Serve the link and the given services on ``listen`` (port 0 = a free one). Raises :class:`AddressInUse`.
 
@@ -406,7 +406,7 @@ def _reply(message: Any) -> Any:
     return to_proto(message)
 
 
-def _answer(answers: Answers) -> Callable[[Any], AsyncIterator[Any]]:
+def _answer(answers: InferenceService) -> Callable[[Any], AsyncIterator[Any]]:
     async def answer(request: messages_pb2.Ask) -> AsyncIterator[Any]:
         ask, tokens = from_proto(request), list[int]()
         async with aclosing(answers.ask(ask, request.SerializeToString())) as parts:
