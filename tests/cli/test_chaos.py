@@ -42,7 +42,7 @@ from dcnr.roles import client as wiring
 from dcnr.runtime.process_start import start_of
 from dcnr.runtime.switch import Switch, cut
 from dcnr.session.events import Finished, Placed, SessionEvent, StepDone
-from dcnr.trust.recomputation import Verdict
+from dcnr.trust.recomputation import RecomputationVerdict
 
 ALL = tuple(KINDS)
 KILL_STOP_RESTART = ("kill", "stop", "restart")
@@ -324,8 +324,8 @@ def row(at_s: float, done_before: int, kind: str = "kill", skipped: str = "") ->
     return Row(fault=fault, name="pnode-0", at_s=at_s, done_before=done_before, skipped=skipped)
 
 
-def verdict(*, equal: bool = True) -> Verdict:
-    return Verdict(
+def verdict(*, equal: bool = True) -> RecomputationVerdict:
+    return RecomputationVerdict(
         session="s", base_step=20, last_step=40, commits=(40,), equal=equal, sha256_network="a", sha256_recomputed="a",
         differences=() if equal else ("step 33 differs",),
     )  # fmt: skip

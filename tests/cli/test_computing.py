@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dcnr.cli.doctor.computing import Worker, examine, judge
+from dcnr.cli.doctor.computing import CoreReport, examine, judge
 
-SOUND = Worker(rounds=10, kernels={"sum": "a", "product": "b"}, memory_bytes=100, memory_changed=0)
+SOUND = CoreReport(rounds=10, kernels={"sum": "a", "product": "b"}, memory_bytes=100, memory_changed=0)
 
 
 @pytest.mark.trial
@@ -18,8 +18,8 @@ def test_a_sound_machine_has_no_faults() -> None:
 
 
 def test_every_kind_of_fault_is_named() -> None:
-    flaky = Worker(rounds=10, kernels=SOUND.kernels, changed={"sum": 3}, memory_bytes=100, memory_changed=2)
-    odd = Worker(rounds=10, kernels={"sum": "a", "product": "x"}, memory_bytes=100, memory_changed=0)
+    flaky = CoreReport(rounds=10, kernels=SOUND.kernels, changed={"sum": 3}, memory_bytes=100, memory_changed=2)
+    odd = CoreReport(rounds=10, kernels={"sum": "a", "product": "x"}, memory_bytes=100, memory_changed=0)
     found = judge([SOUND, flaky, odd, SOUND])
     assert found.faults == (
         "kernel sum gave another result 3 times (process 2)",

@@ -7,13 +7,13 @@ from contextlib import aclosing
 
 import pytest
 
-from dcnr.cli.conversation import Conversation, Wishes
+from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.errors import UsageError
 from tests.gateway.serving import Model, Network
 
 
 def conversation(model: Model, **wishes) -> Conversation:
-    return Conversation(Network(model), "current", Wishes(**({"max_tokens": 20} | wishes)))
+    return Conversation(Network(model), "current", ChatSettings(**({"max_tokens": 20} | wishes)))
 
 
 async def ask(talk: Conversation, question: str) -> str:

@@ -33,7 +33,7 @@ from dcnr.session.events import (
     VNodeMoved,
     parse,
 )
-from dcnr.trust.recomputation import Verdict
+from dcnr.trust.recomputation import RecomputationVerdict
 from tests.cli.test_nodes import node
 
 
@@ -213,8 +213,8 @@ def test_the_live_screen_fits_any_width(
     assert max(len(line) for line in plain.replace("\r", "\n").splitlines()) <= int(columns)
 
 
-def verdict(equal: bool) -> Verdict:
-    return Verdict(
+def verdict(equal: bool) -> RecomputationVerdict:
+    return RecomputationVerdict(
         session="s",
         base_step=0,
         last_step=1,

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow_or_detach
-from dcnr.cli.show.log_dir import SessionLog
+from dcnr.cli.show.log_dir import EventRecorder
 from dcnr.client.blocking import Run
 from dcnr.errors import InvalidData, ProtocolError, Unavailable, Unreachable
 from dcnr.ids import SessionId
@@ -61,7 +61,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def write(folder: Path, events: list[SessionEvent]) -> int:
     """Follow with these events; returns the step after which they were asked for."""
-    with SessionLog(folder, "s") as log:
+    with EventRecorder(folder, "s") as log:
         after = log.last_step
         assert list(log.record(events)) == events
     return after
@@ -118,7 +118,7 @@ def test_figures_of_evaluations_and_rows_per_second_are_scalars(tmp_path: Path) 
 
 
 def test_every_event_is_in_the_files_before_it_is_shown(tmp_path: Path) -> None:
-    with SessionLog(tmp_path, "s") as log:
+    with EventRecorder(tmp_path, "s") as log:
         for number, _ in enumerate(log.record(EVENTS), start=1):
             assert len(lines(tmp_path)) == number
 
@@ -164,7 +164,7 @@ def test_a_line_that_a_kill_cut_off_is_dropped_and_its_step_comes_again(tmp_path
 
 def test_sessions_have_lines_of_their_own(tmp_path: Path) -> None:
     write(tmp_path, EVENTS)
-    with SessionLog(tmp_path, "other") as log:
+    with EventRecorder(tmp_path, "other") as log:
         assert log.last_step == 0
 
 
@@ -182,27 +182,27 @@ def test_a_line_that_is_not_ours_is_named(tmp_path: Path, line: str) -> None:
     text = path.read_text() + line + "\n"
     path.write_text(text)
     with pytest.raises(InvalidData, match=r"s\.jsonl, line 2: found .*expected a JSON object of an event"):
-        SessionLog(tmp_path, "s")
+        EventRecorder(tmp_path, "s")
     assert path.read_text() == text
 
 
 def test_two_followers_do_not_write_the_same_lines(tmp_path: Path) -> None:
-    with SessionLog(tmp_path, "s"), pytest.raises(Unavailable, match="being written by another follower"):
-        SessionLog(tmp_path, "s")
-    with SessionLog(tmp_path, "s"):
+    with EventRecorder(tmp_path, "s"), pytest.raises(Unavailable, match="being written by another follower"):
+        EventRecorder(tmp_path, "s")
+    with EventRecorder(tmp_path, "s"):
         pass
 
 
 def test_a_session_cannot_be_named_out_of_the_folder(tmp_path: Path) -> None:
     with pytest.raises(ProtocolError, match="not a valid file name"):
-        SessionLog(tmp_path / "logs", "../s")
+        EventRecorder(tmp_path / "logs", "../s")
 
 
 def test_a_disk_that_is_full_is_one_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    with SessionLog(tmp_path, "s") as log:
+    with EventRecorder(tmp_path, "s") as log:
         monkeypatch.setattr(EventFile, "add", full)
         with pytest.raises(Unavailable, match="cannot be written: No space left on device"):
             log.add(step(1))

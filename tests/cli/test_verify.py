@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.session import begun_before, check_range
 from dcnr.errors import ComputeError, NotFound, UsageError
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId
@@ -120,7 +120,7 @@ def test_a_recomputing_process_that_is_killed_is_an_error(tmp_path: Path, monkey
 
     monkeypatch.setattr(FORK_SERVERS, "popen", popen)
     with pytest.raises(ComputeError, match="exit -9"):
-        list(answers("", [tmp_path], 1, portable=False))
+        list(run_child("", [tmp_path], 1, portable=False))
 
 
 def test_another_class_is_no_difference(tmp_path: Path) -> None:

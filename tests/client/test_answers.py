@@ -20,7 +20,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
-from dcnr.trust.responses import AnswerReceipt
+from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
 QUICK = Limits(
@@ -51,7 +51,7 @@ class Network(FakeNetwork):
         self.questions: list[tuple[str, m.Ask]] = []
         self.breaks: dict[str, list[tuple[int, Exception | None]]] = {}
         self.ended: list[str] = []
-        self.signs: dict[str, Callable[[AnswerReceipt], AnswerReceipt | None]] = {}
+        self.signs: dict[str, Callable[[ResponseReceipt], ResponseReceipt | None]] = {}
         """What uncertified PNodes sign in place of the truth."""
         self._news = asyncio.Event()
         self.tell(*replicas, reason=reason)
@@ -105,7 +105,7 @@ class Network(FakeNetwork):
             self.ended.append(name)
 
     def _receipt(self, name: str, question: m.Ask, text: Sequence[int]) -> tuple[m.Signed, ...]:
-        receipt: AnswerReceipt | None = AnswerReceipt(
+        receipt: ResponseReceipt | None = ResponseReceipt(
             peer=PeerId(name), serving=question.serving, serving_class="c", vocabulary=90, prompt=question.prompt,
             given=question.given, sampling=question.sampling, tokens=tuple(text[len(question.prompt) :]),
         )  # fmt: skip
@@ -376,8 +376,8 @@ async def news() -> None:
         await asyncio.sleep(0)
 
 
-def reported(network: Network) -> list[AnswerReceipt]:
-    return [AnswerReceipt.from_bytes(one.receipt.body) for one in network.asked if isinstance(one, m.ReportAnswer)]
+def reported(network: Network) -> list[ResponseReceipt]:
+    return [ResponseReceipt.from_bytes(one.receipt.body) for one in network.asked if isinstance(one, m.ReportAnswer)]
 
 
 async def test_strangers_answer_what_others_have_no_time_for_and_their_answers_are_reported() -> None:

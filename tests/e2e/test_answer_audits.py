@@ -19,7 +19,7 @@ from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.trust.responses import ANSWER, AnswerReceipt
+from dcnr.trust.responses import ANSWER, ResponseReceipt
 from tests.e2e.test_answers import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 
@@ -29,7 +29,7 @@ REPORTS = 100
 
 async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
     """Report an answer until it is drawn, and return what an audit has found. An earlier answer may have been drawn more than once."""
-    peer = AnswerReceipt.from_bytes(receipt.body).peer
+    peer = ResponseReceipt.from_bytes(receipt.body).peer
     newest = max([event.sequence async for event in net.events()], default=0)
     for _ in range(REPORTS):
         await net.expect(m.ReportAnswer(receipt=receipt), m.AnswerReported)
@@ -70,7 +70,7 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, mon
                 found = await audited(net, receipt)
                 assert (found["result"], found["auditors"]) == ("passed", [trusted])
 
-                truth = AnswerReceipt.from_bytes(receipt.body)
+                truth = ResponseReceipt.from_bytes(receipt.body)
                 lie = replace(truth, peer=liar, tokens=(*truth.tokens[:3], truth.tokens[3] + 1, *truth.tokens[4:]))
                 key = open_key(local.home / "pnode-2" / "key")
                 found = await audited(net, sign(key, ANSWER, lie.to_bytes()))

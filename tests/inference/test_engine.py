@@ -13,7 +13,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.protocol.messages import Ask, Sampling
-from dcnr.trust.responses import AnswerReceipt
+from dcnr.trust.responses import ResponseReceipt
 from tests.inference.texts import text_of, weights_of
 
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
@@ -154,7 +154,7 @@ def test_min_tokens_suppresses_stop_tokens_also_after_a_failover_and_in_an_audit
     assert len(found) > 8
     assert not set(found[:8]) & set(ask.stop)
     assert tokens(answers(engine(), [replace(ask, prompt=(*ask.prompt, *found[:3]), given=3)])[0]) == found[3:]
-    receipt = AnswerReceipt.from_bytes(AnswerReceipt.of(ask, "peer", "class", 90, found).to_bytes())
+    receipt = ResponseReceipt.from_bytes(ResponseReceipt.of(ask, "peer", "class", 90, found).to_bytes())
     auditor, again = engine(), []
     auditor.ask(0, receipt.question, again=len(found))
     while auditor.ready:

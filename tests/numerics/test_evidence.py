@@ -30,7 +30,7 @@ from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Extension
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import Evidence, from_file, open_sealed, seal, to_file
-from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredState
+from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredStateClaim
 from tests.records import RECORD as SMALL
 
 ACCUSED, FIRST, SECOND, ORCHESTRATOR = (PrivateKey(bytes([n]) * 32) for n in range(1, 5))
@@ -185,7 +185,7 @@ def test_two_signed_hashes_of_one_state_prove_that_the_stored_one_is_wrong(tmp_p
         account = replace(account, states={}, constant=account.states)
 
     def stored(sha256: Sha256) -> Evidence:
-        state = StoredState(session=account.session, instance=account.instance, step=1, vnode=vnode, sha256=sha256)
+        state = StoredStateClaim(session=account.session, instance=account.instance, step=1, vnode=vnode, sha256=sha256)
         found = evidence(account, liar().result)
         return replace(found, auditors=(), stored=(sign(ACCUSED, STORED, state.to_bytes()),))
 

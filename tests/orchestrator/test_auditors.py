@@ -15,7 +15,7 @@ from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import Auditors, Wanted
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.trust.draws import Draw
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 from tests.orchestrator.test_trouble import new_effects
 
 PATIENCE_S = 60.0
@@ -38,7 +38,7 @@ class Running:
         self.id, self.auditor, self.session, self.then = SessionId(f"audit-{auditor}"), auditor, audit, then
 
     def lost(self, reason: str) -> None:
-        self.then(Outcome(auditor=self.auditor, reason=reason))
+        self.then(AuditorOutcome(auditor=self.auditor, reason=reason))
 
 
 class Office:
@@ -68,7 +68,7 @@ class Office:
         return running
 
     def end(self, running: Running, *, late: bool = False) -> None:
-        running.then(Outcome(auditor=running.auditor, late=late))
+        running.then(AuditorOutcome(auditor=running.auditor, late=late))
 
     def wait(self, seconds: float) -> None:
         self.effects.now += seconds
@@ -171,7 +171,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         host=SimpleNamespace(peer="audited"),
         accounts=(),
         draws=[None],
-        outcomes=[Outcome(auditor=PeerId("first"), **said)],
+        outcomes=[AuditorOutcome(auditor=PeerId("first"), **said)],
         across=None,
     )
     Flows().start(Verdicts(context, ended=lambda: True).of_host(audit))

@@ -20,7 +20,7 @@ from dcnr.session.log import Author, SessionState, object_key
 from dcnr.session.recipe import Recipe
 from dcnr.trust.evidence import PREFIX, description_key, exhibit_key
 from dcnr.trust.receipts import RECEIPT, Account
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 from tests.orchestrator.shelf import Shelf
 from tests.records import RECORD as SMALL
 from tests.transport.community import ORCHESTRATOR, community
@@ -71,7 +71,7 @@ class Office:
         )
         self.store.objects[object_key(AUDIT, TENSOR)] = b"tensor"
         id = self.archive.keep(
-            accusation, [Outcome(auditor=peer_of(AUDITOR.key), audit=AUDIT, stored={TENSOR: size_bytes})]
+            accusation, [AuditorOutcome(auditor=peer_of(AUDITOR.key), audit=AUDIT, stored={TENSOR: size_bytes})]
         )
         self.store.settle()
         self.effects.now = Instant(self.effects.now + 10.0)

@@ -19,7 +19,7 @@ from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.session.log import Author
 from dcnr.system.charter_files import open_envelope
 from dcnr.trust.charter import Charters
-from dcnr.trust.ledger import Entry, Ledger, Work
+from dcnr.trust.ledger import Ledger, LedgerEntry, SettledWork
 from tests.orchestrator.shelf import Shelf
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
 
@@ -29,8 +29,8 @@ SECOND = PrivateKey(b"2" * 32)
 BOTH = replace(CHARTER, orchestrators=(ORCHESTRATOR.key.hex(), SECOND.key.hex()))
 
 
-def work(step: int, result: str = "passed", peer: PeerId = A) -> Work:
-    return Work(
+def work(step: int, result: str = "passed", peer: PeerId = A) -> SettledWork:
+    return SettledWork(
         peer=peer,
         session=SessionId("s" * 32),
         instance=Instance(2),
@@ -64,7 +64,7 @@ class Office:
         self.ledger.synchronize()
         self.store.settle()
 
-    def settle(self, *works: Work, after_s: float = 30.0) -> None:
+    def settle(self, *works: SettledWork, after_s: float = 30.0) -> None:
         self.ledger.settle(works)
         self.look(after_s)
 
@@ -182,7 +182,7 @@ def test_there_is_one_round_at_a_time_when_the_store_answers_late() -> None:
 
 
 def test_only_entries_of_orchestrators_of_the_charter_count() -> None:
-    entry = Entry(community=community(BOTH).id, number=1, unix_s=0, works=(work(2),))
+    entry = LedgerEntry(community=community(BOTH).id, number=1, unix_s=0, works=(work(2),))
     wrong = {
         "is no orchestrator": seal(entry, GOVERNOR),
         "the signature of orchestrator": seal(entry, ORCHESTRATOR).replace(b"1000", b"9000"),

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dcnr.ids import Instance, SessionId
-from dcnr.trust.ledger import Entry, Work
+from dcnr.trust.ledger import LedgerEntry, SettledWork
 from tests.orchestrator.test_charter import Community
 from tests.transport.community import CHARTER
 
@@ -24,11 +24,13 @@ def test_a_pnode_that_has_passed_enough_audits_is_no_newcomer() -> None:
     machine: Any = stage.orchestrator.machine
     ledger = machine._ledger
     works = tuple(
-        Work(peer=process.peer, session=SessionId("x"), instance=Instance(2), first=n, last=n, flops=1, result="passed")
+        SettledWork(
+            peer=process.peer, session=SessionId("x"), instance=Instance(2), first=n, last=n, flops=1, result="passed"
+        )
         for process in stage.pnodes
         for n in range(1, 1 + stage.limits.audits_first)
     )
-    ledger.add(Entry(community=machine._effects.community.id, number=1, unix_s=0, works=works))
+    ledger.add(LedgerEntry(community=machine._effects.community.id, number=1, unix_s=0, works=works))
     machine._sessions.place_if_waiting()
     stage.run_for(8.0)
     assert any("step_done" in line for line in stage.lines)

@@ -14,7 +14,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
-from dcnr.trust.operators import CERTIFICATE, Certificate
+from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_orchestrator import asked
 from tests.transport.community import CHARTER, GOVERNOR
@@ -30,7 +30,7 @@ START_UNIX_S = 10**9
 def certificate(
     subject: str, serial: int = 1, until_unix_s: int = START_UNIX_S + 1000, *, by: PrivateKey = ANN
 ) -> m.Signed:
-    stated = Certificate(community=COMMUNITY, subject=subject, serial=serial, until_unix_s=until_unix_s)
+    stated = OperatorCertificate(community=COMMUNITY, subject=subject, serial=serial, until_unix_s=until_unix_s)
     return sign(by, CERTIFICATE, stated.to_bytes())
 
 
@@ -121,7 +121,7 @@ def test_removing_an_operator_from_the_charter_voids_its_certificates(stage: Tru
 
 def test_an_invalid_certificate_of_an_operator_changes_nothing(stage: Trusting) -> None:
     peer = stage.pnodes[0].peer
-    other = Certificate(community="0" * 64, subject=peer, serial=1, until_unix_s=START_UNIX_S + 1000)
+    other = OperatorCertificate(community="0" * 64, subject=peer, serial=1, until_unix_s=START_UNIX_S + 1000)
     for signed, reason in (
         (certificate(peer, by=GOVERNOR), f"--add-operator {GOVERNOR.key.hex()}"),
         (replace(certificate(peer), body=certificate(INVITE).body), "signature of the certificate is wrong"),

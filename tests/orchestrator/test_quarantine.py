@@ -16,15 +16,17 @@ from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_marks import owner_at
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import halves
 
 
-def failed(peer: PeerId) -> Work:
-    return Work(peer=peer, session=SessionId("x" * 32), instance=Instance(2), first=1, last=9, flops=9, result="failed")
+def failed(peer: PeerId) -> SettledWork:
+    return SettledWork(
+        peer=peer, session=SessionId("x" * 32), instance=Instance(2), first=1, last=9, flops=9, result="failed"
+    )
 
 
 def accuse(stage: Community, *accused: Process) -> None:

@@ -9,7 +9,7 @@ from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Instance, PeerId, SessionId
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.protocol import messages as m
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 
 STEPS = 10
 
@@ -25,7 +25,7 @@ class Clock:
     def __init__(self) -> None:
         self.sent: list[Any] = []
         self.timers: list[tuple[float, Any]] = []
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[AuditorOutcome] = []
         self.effects: Any = SimpleNamespace(
             nonce=lambda: "nonce",
             awake=0.0,

@@ -8,15 +8,15 @@ from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Emit, Instant, Received
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 from tests.orchestrator.test_charter import Community
 
 EDGE = 1
 """From the first half of the network to the second one."""
 
 
-def passed(peer: PeerId, interval: int) -> Work:
-    return Work(
+def passed(peer: PeerId, interval: int) -> SettledWork:
+    return SettledWork(
         peer=peer,
         session=SessionId("x" * 32),
         instance=Instance(2),

@@ -34,7 +34,7 @@ from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
 from dcnr.session.recipe import Recipe
-from dcnr.trust.bounds import Measure
+from dcnr.trust.bounds import TensorMeasure
 from tests.records import RECORD
 
 NETWORK = analyse(mlp(4, [4], 4).definition())
@@ -258,7 +258,7 @@ class Lab:
                     saved=self.handle(),
                     losses=losses,
                     seconds=0.0,
-                    measures=tuple(Measure(norm=self.norm) for _ in task.measured),
+                    measures=tuple(TensorMeasure(norm=self.norm) for _ in task.measured),
                 )
             case tasks.Backward(segment=segment):
                 return tasks.BackwardDone(grads=tuple(self.tensor() for _ in segment.grads_out), seconds=0.0)

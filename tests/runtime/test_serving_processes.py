@@ -26,7 +26,7 @@ from dcnr.runtime.keys import verify
 from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.generated import messages_pb2
-from dcnr.trust.responses import AnswerReceipt
+from dcnr.trust.responses import ResponseReceipt
 from tests.inference.texts import text_of, weights_of
 from tests.runtime.test_watchdog import IMPATIENT
 from tests.waiting import until
@@ -149,14 +149,14 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
 
     # What was signed can be computed again, also by this PNode.
     signed = servings.receipt(questions[1], together[1])
-    receipt = AnswerReceipt.from_bytes(signed.body)
+    receipt = ResponseReceipt.from_bytes(signed.body)
     receipt.check(signed, verify)
     assert (receipt.serving_class, receipt.vocabulary) == (ready.serving_class, 80)
     wrong = replace(receipt, tokens=(*receipt.tokens[:5], 0, *receipt.tokens[6:]))
     for each in (receipt, wrong):
         await servings.draw_again(DrawAgain(peer=PeerId("o"), receipt=each.to_bytes()), served.post)
         message = served.states.pop().message
-        again = AnswerReceipt.from_bytes(message.receipt[0].body)
+        again = ResponseReceipt.from_bytes(message.receipt[0].body)
         assert (again.audit, again.tokens[:6]) == (each.id, receipt.tokens[:6])
     assert len(again.tokens) == 20
     forged = replace(receipt, sampling=m.Sampling(repetition_penalty=0.0))

@@ -120,4 +120,4 @@ def test_a_recomputing_child_that_hangs_ends_its_command(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr(recomputing, "LIMITS", replace(IMPATIENT, worker_idle_s=0.2, transfer_timeout_s=0.0))
     with pytest.raises(ComputeError, match=f"{HUNG}.*Run the command again"):
-        list(recomputing.answers("stops", [], threads=2, portable=False))
+        list(recomputing.run_child("stops", [], threads=2, portable=False))

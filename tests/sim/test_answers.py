@@ -18,7 +18,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.session.release import weights_key
 from dcnr.trust.evidence import description_key, exhibit_key, open_sealed
-from dcnr.trust.responses import AnswerReceipt, WrongAnswer
+from dcnr.trust.responses import ResponseReceipt, WrongResponse
 from tests.scenarios.stage import Stage
 
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())
@@ -41,7 +41,7 @@ class Town(Stage):
         self.world.request(self.orchestrator, m.FollowReplicas(target="words"), lambda news, _: self.told.append(news))
         self.run_till(lambda: bool(self.told) and any(one.state == "ready" for one in self.told[-1].replicas))
 
-    def answer(self, pnode: Process, wrong: int = -1) -> AnswerReceipt:
+    def answer(self, pnode: Process, wrong: int = -1) -> ResponseReceipt:
         """By a PNode, with a wrong token at a place."""
         (replica,) = self.told[0].replicas
         question = m.Ask(serving=replica.serving, token="", prompt=PROMPT, max_tokens=6, sampling=m.Sampling(seed=7))
@@ -50,7 +50,7 @@ class Town(Stage):
             text.append(servings.drawn("words", text, 7) + (place == wrong))
         return servings.receipt(pnode, question, text[len(PROMPT) :])
 
-    def audited(self, answer: AnswerReceipt) -> dict[str, Any]:
+    def audited(self, answer: ResponseReceipt) -> dict[str, Any]:
         """What the orchestrator says at the end of its audit."""
         before = len(self.events())
         assert self.ask(m.ReportAnswer(receipt=servings.signed(answer))) == [m.AnswerReported()]
@@ -78,7 +78,7 @@ def test_a_liar_is_found_and_anybody_can_check_it() -> None:
     town.run_for(10.0)
     id, objects = found["evidence"], town.world.store.objects
     opened = open_sealed(objects[description_key(id)], community.verify)
-    assert isinstance(opened.evidence, WrongAnswer)
+    assert isinstance(opened.evidence, WrongResponse)
     assert {objects[exhibit_key(id, sha256)] for sha256 in opened.evidence.objects} == set(STATES.values())
 
 

@@ -22,7 +22,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST
 from dcnr.pnode.audit.misbehaviors import BOASTING, WITHHELD
 from dcnr.protocol import messages as m
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 
 STEP_BYTES = 256
 """What the busiest host receives in a step of the last test."""
@@ -102,7 +102,7 @@ def test_a_pnode_that_hands_over_its_tensors_slowly_counts_as_one_that_does_not(
     stalled: list[Any] = []
     earned: dict[PeerId, int] = {}
 
-    def settled(auditors: Auditors, works: Iterable[Work]) -> None:
+    def settled(auditors: Auditors, works: Iterable[SettledWork]) -> None:
         for work in works:
             earned[work.peer] = earned.get(work.peer, 0) + work.flops
         settle(auditors, works)
@@ -128,7 +128,7 @@ def test_a_pnode_that_withholds_its_data_from_its_only_auditor_earns_nothing(mon
     settle: Any = Auditors.settle
     earned: Counter[PeerId] = Counter()
 
-    def settled(auditors: Auditors, works: Iterable[Work]) -> None:
+    def settled(auditors: Auditors, works: Iterable[SettledWork]) -> None:
         for work in works:
             earned[work.peer] += work.flops
         settle(auditors, works)
@@ -167,7 +167,7 @@ def test_the_word_of_strangers_takes_no_credit_from_the_only_trusted_pnode(
             )
         send(network, process, peer, message)
 
-    def settled(auditors: Auditors, works: Iterable[Work]) -> None:
+    def settled(auditors: Auditors, works: Iterable[SettledWork]) -> None:
         for work in works:
             earned[auditors.is_trusted(work.peer)] += work.flops
         settle(auditors, works)

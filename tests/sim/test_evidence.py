@@ -13,7 +13,7 @@ from dcnr.devtools.sim.community import verify
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.store import Store
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.trust.evidence import PREFIX, Opened, exhibit_key, open_sealed
+from dcnr.trust.evidence import PREFIX, VerifiedEvidence, exhibit_key, open_sealed
 from tests.sim.test_twins import twice
 
 
@@ -39,7 +39,7 @@ def stores(monkeypatch: pytest.MonkeyPatch) -> list[Store]:
     return found
 
 
-def evidence(store: Store) -> list[Opened]:
+def evidence(store: Store) -> list[VerifiedEvidence]:
     """Everything that is complete. Raises if a signature is wrong."""
     found = []
     for key, data in store.objects.items():

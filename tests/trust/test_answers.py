@@ -15,12 +15,12 @@ from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import Sampling
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.evidence import from_file, seal, to_file
-from dcnr.trust.responses import ANSWER, AnswerReceipt, WrongAnswer, served_id
+from dcnr.trust.responses import ANSWER, ResponseReceipt, WrongResponse, served_id
 
 LIAR, AUDITOR, ORCHESTRATOR = (PrivateKey(letter * 32) for letter in (b"a", b"b", b"o"))
 DEFINITION, WEIGHTS = b"{}", b"weights"
 STATES = {VNodeId("v"): Sha256(hashlib.sha256(WEIGHTS).hexdigest())}
-ANSWERED = AnswerReceipt(
+ANSWERED = ResponseReceipt(
     peer=peer_of(LIAR.key),
     serving=served_id(hashlib.sha256(DEFINITION).hexdigest(), (), STATES, "fp16"),
     serving_class="c",
@@ -33,11 +33,11 @@ ANSWERED = AnswerReceipt(
 COMPUTED = replace(ANSWERED, peer=peer_of(AUDITOR.key), tokens=(4, 7, 6), audit=ANSWERED.id)
 
 
-def signed(receipt: AnswerReceipt, key: PrivateKey) -> Signed:
+def signed(receipt: ResponseReceipt, key: PrivateKey) -> Signed:
     return sign(key, ANSWER, receipt.to_bytes())
 
 
-EVIDENCE = WrongAnswer(
+EVIDENCE = WrongResponse(
     receipt=signed(ANSWERED, LIAR),
     auditors=(signed(COMPUTED, AUDITOR),),
     definition=DEFINITION,
@@ -49,7 +49,7 @@ EVIDENCE = WrongAnswer(
 
 
 def test_receipts_and_evidence_are_read_as_they_were_written() -> None:
-    assert AnswerReceipt.from_bytes(ANSWERED.to_bytes()) == ANSWERED
+    assert ResponseReceipt.from_bytes(ANSWERED.to_bytes()) == ANSWERED
     assert b"min_tokens" not in ANSWERED.to_bytes(), "version 0.2.0 refuses receipts with other fields"
     opened, objects = from_file(to_file(seal(EVIDENCE, ORCHESTRATOR), [WEIGHTS]), verify)
     assert (opened.evidence, opened.collector) == (EVIDENCE, peer_of(ORCHESTRATOR.key))
@@ -82,4 +82,4 @@ def test_forged_evidence_is_refused(changed: dict[str, Any], reason: str) -> Non
 )
 def test_malformed_receipts_are_refused(body: bytes) -> None:
     with pytest.raises(ProtocolError, match="malformed receipt"):
-        AnswerReceipt.from_bytes(body)
+        ResponseReceipt.from_bytes(body)

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from dcnr.trust.bounds import FIRST_STEPS, UNUSUAL_STEPS, Bounds, Measure
+from dcnr.trust.bounds import FIRST_STEPS, UNUSUAL_STEPS, Bounds, TensorMeasure
 
 STEPS = 200
 CHANGE = 100
 
 
-def watched(steps: Iterable[list[Measure]]) -> list[tuple[int, str]]:
+def watched(steps: Iterable[list[TensorMeasure]]) -> list[tuple[int, str]]:
     """What is reported, with the step."""
     bounds, reports = Bounds(), []
     for step, measures in enumerate(steps, 1):
@@ -23,7 +23,9 @@ def watched(steps: Iterable[list[Measure]]) -> list[tuple[int, str]]:
     return reports
 
 
-def training(change: Callable[[int, float, tuple[float, ...]], tuple[float, tuple[float, ...]]]) -> list[list[Measure]]:
+def training(
+    change: Callable[[int, float, tuple[float, ...]], tuple[float, tuple[float, ...]]],
+) -> list[list[TensorMeasure]]:
     """Two microbatches a step. Norms grow tenfold at first and vary by 5 %, directions turn slowly. ``change`` gets every step."""
     noise = random.Random(7)
     steps = []
@@ -33,7 +35,7 @@ def training(change: Callable[[int, float, tuple[float, ...]], tuple[float, tupl
             norm = 10 ** (1 - math.exp(-step / 40)) * math.exp(noise.gauss(0, 0.05))
             angle = step / 200 + noise.gauss(0, 0.1)
             norm, direction = change(step, norm, (norm * math.cos(angle), norm * math.sin(angle)))
-            measures.append(Measure(norm=norm, direction=direction))
+            measures.append(TensorMeasure(norm=norm, direction=direction))
         steps.append(measures)
     return steps
 
@@ -61,7 +63,7 @@ def test_a_lasting_difference_is_reported_once(factor: float, turned: int, reaso
 
 
 def test_zeros_are_reported_also_from_the_start() -> None:
-    zeros = [[Measure(norm=0.0, direction=(0.0, 0.0))]] * STEPS
+    zeros = [[TensorMeasure(norm=0.0, direction=(0.0, 0.0))]] * STEPS
     assert watched(zeros) == [(FIRST_STEPS, "nothing but zeros for 16 steps")]
     steps = training(lambda _, norm, direction: (norm, direction))
     assert watched([*steps, *zeros])[0][1].startswith("norm 0, expected ")
@@ -70,7 +72,7 @@ def test_zeros_are_reported_also_from_the_start() -> None:
 @pytest.mark.parametrize("norm", [math.nan, math.inf, 3e38])
 def test_absurd_values_do_no_harm(norm: float) -> None:
     steps = training(lambda _, norm, direction: (norm, direction))
-    absurd = [Measure(norm=norm, direction=(norm, -norm))]
+    absurd = [TensorMeasure(norm=norm, direction=(norm, -norm))]
     reports = watched([*steps[:50], *[absurd] * 4, *steps[50:]])
     assert reports == []
-    assert len(watched([[Measure(norm=0.0)], *steps[:20], *[absurd] * 10])) == (norm == 3e38)
+    assert len(watched([[TensorMeasure(norm=0.0)], *steps[:20], *[absurd] * 10])) == (norm == 3e38)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.errors import ProtocolError, Refused, Unavailable
-from dcnr.trust.charter import CHAIN_BYTES, ENVELOPE_BYTES, Charter, Charters, Opened, id_of, read_charter
+from dcnr.trust.charter import CHAIN_BYTES, ENVELOPE_BYTES, Charter, Charters, OpenedEnvelope, id_of, read_charter
 
 
 def key(letter: str) -> str:
@@ -31,7 +31,7 @@ def signed(charter: Charter, *signers: str) -> bytes:
     return json.dumps([charter.to_bytes().decode(), sorted(signers or (A, B))]).encode()
 
 
-def opened(envelope: bytes) -> Opened:
+def opened(envelope: bytes) -> OpenedEnvelope:
     charter, signers = json.loads(envelope)
     return charter.encode(), frozenset(signers)
 
@@ -198,7 +198,7 @@ def test_a_published_charter_does_not_cause_a_fork() -> None:
 
 
 def test_large_charters_are_refused_before_they_are_opened() -> None:
-    def never(envelope: bytes) -> Opened:
+    def never(envelope: bytes) -> OpenedEnvelope:
         raise AssertionError
 
     with pytest.raises(ProtocolError, match="a charter may have at most"):

@@ -13,14 +13,23 @@ from hypothesis import strategies as st
 from dcnr.config import LIMITS
 from dcnr.errors import ProtocolError
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
-from dcnr.trust.ledger import RESULTS, SESSIONS_MOST, SPANS_MOST, Entry, Ledger, Tally, Work, chance
+from dcnr.trust.ledger import (
+    RESULTS,
+    SESSIONS_MOST,
+    SPANS_MOST,
+    Ledger,
+    LedgerEntry,
+    SettledWork,
+    Tally,
+    detection_probability,
+)
 
 A, B = PeerId("a" * 40), PeerId("b" * 40)
 NOW = 1_800_000_000
 
 
-def work(first: int, last: int, result: str = "unaudited", *, peer: PeerId = A, session: str = "s" * 32) -> Work:
-    return Work(
+def work(first: int, last: int, result: str = "unaudited", *, peer: PeerId = A, session: str = "s" * 32) -> SettledWork:
+    return SettledWork(
         peer=peer,
         session=SessionId(session),
         instance=Instance(2),
@@ -31,11 +40,11 @@ def work(first: int, last: int, result: str = "unaudited", *, peer: PeerId = A, 
     )
 
 
-def entry(number: int, *works: Work, unix_s: int = NOW, **more: Any) -> Entry:
-    return Entry(community="c", number=number, unix_s=unix_s, works=works, **more)
+def entry(number: int, *works: SettledWork, unix_s: int = NOW, **more: Any) -> LedgerEntry:
+    return LedgerEntry(community="c", number=number, unix_s=unix_s, works=works, **more)
 
 
-def ledger(*works: Work) -> Ledger:
+def ledger(*works: SettledWork) -> Ledger:
     found = Ledger(LIMITS)
     found.add(entry(1, *works))
     return found
@@ -65,7 +74,7 @@ WORKS = st.builds(
 
 
 @given(st.lists(WORKS, max_size=20), st.randoms(use_true_random=False))
-def test_credit_depends_neither_on_order_nor_on_repetition(works: list[Work], random: Any) -> None:
+def test_credit_depends_neither_on_order_nor_on_repetition(works: list[SettledWork], random: Any) -> None:
     """Checked against one value for each step: the report that says most."""
     steps: dict[tuple[PeerId, int], int] = {}
     for one in works:
@@ -87,7 +96,7 @@ def test_credit_depends_neither_on_order_nor_on_repetition(works: list[Work], ra
 
 
 @given(st.lists(st.lists(WORKS, max_size=5), min_size=1, max_size=6), st.integers(0, 5))
-def test_an_entry_with_the_complete_state_replaces_all_before_it(groups: list[list[Work]], at: int) -> None:
+def test_an_entry_with_the_complete_state_replaces_all_before_it(groups: list[list[SettledWork]], at: int) -> None:
     entries = [entry(number, *works, unix_s=NOW + 4000 * number) for number, works in enumerate(groups, 1)]
     at = min(at, len(entries) - 1)
     whole, late = Ledger(LIMITS), Ledger(LIMITS)
@@ -96,7 +105,7 @@ def test_an_entry_with_the_complete_state_replaces_all_before_it(groups: list[li
     state = replace(entries[at], ledger=whole.to_json())
     for one in entries[at:]:
         whole.add(one)
-    late.add(Entry.from_bytes(state.to_bytes()))
+    late.add(LedgerEntry.from_bytes(state.to_bytes()))
     for one in entries[at + 1 :]:
         late.add(one)
     assert late.to_json() == whole.to_json()
@@ -109,7 +118,7 @@ def test_reasons_why_steps_could_not_be_audited_are_counted_once() -> None:
     found = ledger(crowded, crowded, replace(work(11, 14), obstacle="busy"), work(15, 20))
     assert found.obstacles == {session: {"traffic": 10, "busy": 4}}
     later = Ledger(LIMITS)
-    later.add(Entry.from_bytes(entry(2, crowded, ledger=found.to_json()).to_bytes()))
+    later.add(LedgerEntry.from_bytes(entry(2, crowded, ledger=found.to_json()).to_bytes()))
     assert later.obstacles == found.obstacles
     earlier_release = {name: value for name, value in found.to_json().items() if name != "obstacles"}
     later.add(entry(3, ledger=earlier_release))
@@ -217,11 +226,13 @@ def test_a_malformed_entry_is_refused_without_harm(data: st.DataObject) -> None:
     found = ledger(work(1, 10))
     before = found.to_json()
     try:
-        found.add(Entry.from_bytes(json.dumps(value).encode()))
+        found.add(LedgerEntry.from_bytes(json.dumps(value).encode()))
     except ProtocolError:
         assert found.to_json() == before
     else:
-        Entry.from_bytes(entry(2, ledger=found.to_json()).to_bytes())  # Whatever was accepted can be written again.
+        LedgerEntry.from_bytes(
+            entry(2, ledger=found.to_json()).to_bytes()
+        )  # Whatever was accepted can be written again.
         found.quarantined(A, NOW)
 
 
@@ -231,10 +242,10 @@ def test_a_malformed_entry_is_refused_without_harm(data: st.DataObject) -> None:
 )
 def test_other_bytes_are_no_entry(wrong: bytes) -> None:
     with pytest.raises(ProtocolError, match="malformed entry"):
-        Entry.from_bytes(wrong)
+        LedgerEntry.from_bytes(wrong)
 
 
 def test_the_chance_to_find_a_liar() -> None:
-    assert chance(1.0, 1.0, 1) == 1.0
-    assert chance(0.04, 0.1, 250) == pytest.approx(1 - 0.996**250)
-    assert chance(0.0, 0.1, 1000) == chance(0.5, 0.1, 0) == 0.0
+    assert detection_probability(1.0, 1.0, 1) == 1.0
+    assert detection_probability(0.04, 0.1, 250) == pytest.approx(1 - 0.996**250)
+    assert detection_probability(0.0, 0.1, 1000) == detection_probability(0.5, 0.1, 0) == 0.0

@@ -7,18 +7,18 @@ from itertools import permutations
 import pytest
 
 from dcnr.errors import ProtocolError, Refused
-from dcnr.trust.operators import CERTIFICATE_BYTES, Certificate, Certificates, check_operator, read_certificate
+from dcnr.trust.operators import CERTIFICATE_BYTES, Certificates, OperatorCertificate, check_operator, read_certificate
 
 ANN, BEN = "a" * 64, "b" * 64
 OPERATORS = frozenset({ANN, BEN})
 PEER, INVITE = "1" * 40, "2" * 12
 
 
-def certificate(subject: str = PEER, serial: int = 1, until_unix_s: int = 100) -> Certificate:
-    return Certificate(community="c" * 64, subject=subject, serial=serial, until_unix_s=until_unix_s)
+def certificate(subject: str = PEER, serial: int = 1, until_unix_s: int = 100) -> OperatorCertificate:
+    return OperatorCertificate(community="c" * 64, subject=subject, serial=serial, until_unix_s=until_unix_s)
 
 
-def known(*certificates: tuple[str, Certificate]) -> Certificates:
+def known(*certificates: tuple[str, OperatorCertificate]) -> Certificates:
     found = Certificates()
     for operator, one in certificates:
         found.add(operator, one)

@@ -18,7 +18,7 @@ from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.draws import Draw, commitment
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
 from dcnr.trust.receipts import RECEIPT, Account, Bookkeeper
-from dcnr.trust.verdict import FAILED, PASSED, WITHHELD, Outcome, verdict
+from dcnr.trust.verdict import FAILED, PASSED, WITHHELD, AuditorOutcome, verdict
 
 KEY = PrivateKey(bytes(range(32)))
 ME = PeerId(peer_of(KEY.key))
@@ -166,9 +166,9 @@ def test_a_draw_follows_from_a_secret_that_was_fixed_before() -> None:
         Draw.from_bytes(b'{"interval": 1}')
 
 
-def outcome(auditor: str, weights: str = "", reason: str = "", withheld: bool = False) -> Outcome:
+def outcome(auditor: str, weights: str = "", reason: str = "", withheld: bool = False) -> AuditorOutcome:
     found = () if reason else tuple(accounts(2, weights))
-    return Outcome(auditor=PeerId(auditor), accounts=found, reason=reason, withheld=withheld)
+    return AuditorOutcome(auditor=PeerId(auditor), accounts=found, reason=reason, withheld=withheld)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ def outcome(auditor: str, weights: str = "", reason: str = "", withheld: bool = 
     ],
 )
 def test_only_two_auditors_that_agree_can_accuse_and_one_must_be_trusted(
-    claimed: str, outcomes: list[Outcome], expected: str
+    claimed: str, outcomes: list[AuditorOutcome], expected: str
 ) -> None:
     assert verdict(accounts(2, claimed), outcomes, lambda peer: peer == "trusted") == expected
 

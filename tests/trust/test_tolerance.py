@@ -11,18 +11,18 @@ from dcnr.model.network import Network, Segment
 from dcnr.protocol.frames import Direction
 from dcnr.protocol.messages import Deviation
 from dcnr.trust.tolerance import SKETCH, tolerance
-from dcnr.trust.verdict import CONSISTENT, FAILED, Outcome, verdict
+from dcnr.trust.verdict import CONSISTENT, FAILED, AuditorOutcome, verdict
 from tests.trust.test_receipts import accounts
 
 CLAIMED = accounts(1)
 
 
-def auditor(name: str, error: float, place: int = 0) -> Outcome:
+def auditor(name: str, error: float, place: int = 0) -> AuditorOutcome:
     """``error``: as a multiple of the tolerance; ``place``: in which direction the result differs."""
     sketch = [0.0] * SKETCH
     sketch[place] = min(error, 1e6)
     found = accounts(1, weights=name)
-    return Outcome(
+    return AuditorOutcome(
         auditor=PeerId(name), accounts=tuple(found), deviations=(Deviation(error=error, sketch=tuple(sketch)),)
     )
 
@@ -43,7 +43,7 @@ def auditor(name: str, error: float, place: int = 0) -> Outcome:
         ([auditor("a", 50), auditor("b", 50, place=1), auditor("c", 49.5, place=1)], FAILED),
     ],
 )
-def test_two_auditors_that_agree_decide(outcomes: list[Outcome], result: str) -> None:
+def test_two_auditors_that_agree_decide(outcomes: list[AuditorOutcome], result: str) -> None:
     assert verdict(CLAIMED, outcomes, lambda peer: True) == result
 
 

@@ -18,7 +18,7 @@ from dcnr.errors import Unreachable
 from dcnr.protocol.inference import RANGES
 
 if TYPE_CHECKING:
-    from dcnr.cli.conversation import Conversation, Wishes
+    from dcnr.cli.conversation import ChatSettings, Conversation
     from dcnr.client.blocking import Client, LoopThread
 
 DEFAULT = "Qwen/Qwen3-0.6B"
@@ -103,13 +103,13 @@ def chat(
         "repetition_penalty": repetition_penalty,
     }
     with _network(network) as address:
-        from dcnr.cli.conversation import Wishes
+        from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
         from dcnr.roles.client import connect
 
         with connect(address) as net:
-            target = with_hub(net, name or _usual(net), yes, CONTEXT)
-        wishes = Wishes(
+            target = with_hub(net, name or _default_model(net), yes, CONTEXT)
+        wishes = ChatSettings(
             system=system,
             max_tokens=max_tokens,
             sampling={setting: value for setting, value in given.items() if value is not None},
@@ -145,7 +145,7 @@ def _network(given: str | None) -> Iterator[str]:
         yield local.address
 
 
-def _usual(net: Client) -> str:
+def _default_model(net: Client) -> str:
     """The model to talk to if none is named."""
     from dcnr.session.release import CURRENT
 
@@ -153,7 +153,7 @@ def _usual(net: Client) -> str:
 
 
 @contextmanager
-def _conversation(address: str, target: str, wishes: Wishes) -> Iterator[tuple[LoopThread, Conversation]]:
+def _conversation(address: str, target: str, wishes: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
     from dcnr.cli.conversation import Conversation
     from dcnr.client.blocking import LoopThread
     from dcnr.gateway.chat.templates import ChatTemplates

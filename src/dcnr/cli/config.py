@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from dcnr.cli.layers import FIRST_NAMES, Contexts, Layer, Option, also, nearest_name
+from dcnr.cli.layers import FIRST_NAMES, Contexts, FileLayer, Option, also, nearest_name
 from dcnr.cli.options import JsonOption
 from dcnr.cli.show.output import command, print_json, print_table
 from dcnr.errors import UsageError
@@ -31,7 +31,7 @@ def show(
     `dcnr config show train --lr 1e-3` shows what `dcnr train --lr 1e-3` would use.
     """
     top: Any = context.find_root()
-    layer: Layer | None = top.obj
+    layer: FileLayer | None = top.obj
     contexts = Contexts(top)
     node, rest = top.command, list(words or ())
     path: tuple[str, ...] = ()
@@ -74,7 +74,7 @@ def _flagged(context: Any, name: str) -> bool:
     return source is not None and source.name == "COMMANDLINE"
 
 
-def _row(option: Option, context: Any, flags: Mapping[str, Any], layer: Layer | None) -> dict[str, Any]:
+def _row(option: Option, context: Any, flags: Mapping[str, Any], layer: FileLayer | None) -> dict[str, Any]:
     parameter = option.parameter
     value, source = parameter.consume_value(context, flags)
     if value is not None:

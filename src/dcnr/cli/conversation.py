@@ -12,12 +12,12 @@ from dcnr.gateway.ports import Model, Network, Prompt
 from dcnr.gateway.responses import Part, Question, answer
 from dcnr.inference.sampling_defaults import own_sampling
 
-OWN = {"temperature": 0.8}
+FALLBACK_SAMPLING = {"temperature": 0.8}
 """For models without defaults of their own. At 1, small ones ramble."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wishes:
+class ChatSettings:
     """What is the same for all answers."""
 
     system: str = ""
@@ -33,7 +33,7 @@ class Wishes:
 class Conversation:
     """With ``name`` in ``network``: the weights may change between two questions."""
 
-    def __init__(self, network: Network, name: str, wishes: Wishes) -> None:
+    def __init__(self, network: Network, name: str, wishes: ChatSettings) -> None:
         self.said: list[tuple[str, str]] = []
         """Questions with their answers. An answer that was stopped is there as far as it came."""
         self.forgotten = 0
@@ -57,7 +57,7 @@ class Conversation:
         asked = Question(
             prompt=prompt.tokens,
             max_tokens=min(wishes.max_tokens, model.context - len(prompt.tokens)),
-            sampling=replace(own_sampling({**OWN, **model.generation}), **wishes.sampling),
+            sampling=replace(own_sampling({**FALLBACK_SAMPLING, **model.generation}), **wishes.sampling),
             seed=wishes.seed,
             stop=prompt.stop,
             begins=True,

@@ -24,12 +24,12 @@ def events(
     json: JsonOption = False,
 ) -> None:
     """Show what the orchestrator decided and noticed, and why. --verbose and --json print the fields."""
-    from dcnr.cli.show.display import Lines
+    from dcnr.cli.show.display import EventLines
     from dcnr.client.description import explain
     from dcnr.system.logs import in_short
 
     with open_client(network) as net:
-        lines = Lines(net.nodes)
+        lines = EventLines(net.nodes)
         for record in net.events(after, follow):
             if not record.kind:
                 continue  # There is no event yet.

@@ -49,7 +49,7 @@ def explain(
         nodes = [info for info in every if len(subject) >= 4 and info.descriptor.peer.startswith(subject)]
         named = [info for info in every if name_of(info) == subject]
         try:
-            found = _explain_pnode(net, nodes[0]) if len(nodes) == 1 else _explain_part(net, session, subject)
+            found = _explain_pnode(net, nodes[0]) if len(nodes) == 1 else _explain_in_session(net, session, subject)
         except UnknownName:  # Names of machines come last, because they can be anything.
             if len(named) != 1:
                 raise
@@ -69,7 +69,7 @@ def explain(
         )
 
 
-def _explain_part(net: Client, session: str | None, subject: str) -> dict[str, Any]:
+def _explain_in_session(net: Client, session: str | None, subject: str) -> dict[str, Any]:
     """A VNode or a step."""
     if session is not None:
         chosen = net.session(session).info()
@@ -114,7 +114,7 @@ def _stage_text(stage: Mapping[str, Any]) -> str:
     return f"{text}, idle for {stage['idle']:.0%} of a step"
 
 
-def _networks(net: Client, info: SessionInfo) -> tuple[Network, Network]:
+def _models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
     """A session's model as written in its file, and as it is computed."""
     from dcnr.model.analysis import analyse
     from dcnr.model.rewrite import rewritten
@@ -134,7 +134,7 @@ def _expected(
     candidates = [as_candidate(node) for node in net.nodes()]
     if not spots or not {c.peer for c in candidates}.issuperset(spots.values()):
         return {}
-    recipe, (written, run) = Record.from_bytes(info.record).recipe, _networks(net, info)
+    recipe, (written, run) = Record.from_bytes(info.record).recipe, _models(net, info)
     found = forecast(run, recipe, spots, predicted(placement_problem(written, run, recipe, candidates), spots))
     # The measurements belong to the newest placement.
     measured = info.measured if spots == {place.vnode: place.peer for place in info.placement} else ()
@@ -158,14 +158,18 @@ def _events(net: Client, *kinds: str) -> Events:
     return [(record, json_module.loads(record.data)) for record in net.events() if record.kind in kinds]
 
 
-def _placings(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
+def _placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     """Placements of a session, oldest first, from the orchestrator's events, or from the log if these lack the current one,
     because the orchestrator has restarted or another one placed the session."""
     found = [data for record, data in _events(net, "placed") if record.session == info.session]
-    return found if found and found[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement} else _logged(net, info)
+    return (
+        found
+        if found and found[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement}
+        else _logged_placements(net, info)
+    )
 
 
-def _logged(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
+def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     """All placements in a session's log, oldest first, with fields of :class:`~dcnr.session.events.Placed`. Reading a long
     log takes seconds."""
     from dcnr.session.log import PLACING, Entry, Spot
@@ -199,7 +203,7 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
     vnode, held = VNodeId(name), {place.vnode: place.peer for place in info.placement}
     inside = ""
     if vnode not in held:
-        written, run = _networks(net, info)
+        written, run = _models(net, info)
         if vnode not in run.vnodes:
             absorbed = computed_in(written, run)
             if vnode not in absorbed:
@@ -212,7 +216,7 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
         if vnode not in held:
             why = _waits(info) + ", and has never been placed"
             return {"vnode": vnode, "computed_inside": inside, "session": info.session, "pnode": "", "why": why}
-    placings = _placings(net, info)
+    placings = _placements(net, info)
     last, hosts = placings[-1], [placing["vnodes"].get(vnode) for placing in placings]
     found = {
         "vnode": vnode,
@@ -242,7 +246,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
     runs = [run for run in sessions if run.session in here]
     why = {}
     for run in runs:
-        last = _placings(net, run)[-1]
+        last = _placements(net, run)[-1]
         mine = [vnode for vnode, host in last["vnodes"].items() if host == peer]
         if mine:  # Otherwise its VNodes have just moved.
             why[run.session] = _why(last, mine[0])
@@ -288,9 +292,7 @@ def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> s
             replace(node, memory_free_bytes=node.capabilities.memory_bytes) if node.descriptor.peer in hosts else node
             for node in nodes
         ]
-        problem = placement_problem(
-            *_networks(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers)
-        )
+        problem = placement_problem(*_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers))
         local = tuple(replace(one, link_bytes_per_s=LINK_BYTES_PER_S) for one in problem.candidates)
         if uses(replace(problem, candidates=local)) and not uses(problem):
             found.append(
@@ -324,7 +326,7 @@ def _explain_step(net: Client, info: SessionInfo, step: int) -> dict[str, Any]:
             break
     if done_unix_s is None or not placed:
         # The orchestrator has restarted since, and only has the events since then.
-        placed = next((entry for entry in reversed(_logged(net, info)) if entry["base_step"] < step), {})
+        placed = next((entry for entry in reversed(_logged_placements(net, info)) if entry["base_step"] < step), {})
     hosts = Counter(placed.get("vnodes", {}).values())
     return {
         "step": step,

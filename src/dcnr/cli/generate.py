@@ -61,7 +61,7 @@ def generate(
     check_prompt(prompt)
     with open_client(network) as net:
         info = net.trained(with_hub(net, target, yes))
-        id, whose, shown = _said(info)
+        id, whose, shown = _weights_source(info)
         pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed)
         if json:
             text = "".join(pieces)
@@ -75,7 +75,7 @@ def generate(
         say_generated("\n")
 
 
-def _said(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:
+def _weights_source(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:
     """Whose weights are used: its id, and the same as JSON and in words."""
     from dcnr.session.release import ReleaseInfo
 

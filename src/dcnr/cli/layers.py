@@ -154,7 +154,7 @@ class Contexts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Layer:
+class FileLayer:
     """The file's values, as the parser wants them: nested by command, then by parameter."""
 
     path: Path
@@ -165,7 +165,7 @@ class Layer:
     """(command, ..., parameter) to the key that sets it, because commands and options may have two names."""
 
 
-def read(path: Path, contexts: Contexts) -> Layer:
+def read(path: Path, contexts: Contexts) -> FileLayer:
     """Raises :class:`ConfigError` naming the file and the key, for every key that nobody knows and every wrong value."""
     import tomllib
 
@@ -188,7 +188,7 @@ def read(path: Path, contexts: Contexts) -> Layer:
     # Whatever name a table has, its values are for both.
     shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}
     shared |= {first: shared[name] for name, first in FIRST_NAMES.items()}
-    layer = Layer(path=path, defaults=shared, lines=_lines(text))
+    layer = FileLayer(path=path, defaults=shared, lines=_lines(text))
     problems: list[str] = []
     _fill(layer, contexts, problems, document, ())
     if problems:
@@ -197,7 +197,7 @@ def read(path: Path, contexts: Contexts) -> Layer:
 
 
 def _fill(
-    layer: Layer, contexts: Contexts, problems: list[str], table: Mapping[str, Any], path: tuple[str, ...]
+    layer: FileLayer, contexts: Contexts, problems: list[str], table: Mapping[str, Any], path: tuple[str, ...]
 ) -> None:
     """Take a table and the tables in it. ``path`` is its command."""
     known = contexts.options

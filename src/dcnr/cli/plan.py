@@ -36,7 +36,7 @@ PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link")
 USABLE = ("green", "yellow")
 DELAY_GAIN = 1.25
 """A smaller gain in speed is not worth the higher loss of a delay."""
-SHARED_BITS = 8
+GRADIENT_BITS = 8
 """Gradient bits with which PNodes are compared that compute microbatches side by side."""
 SMALL_S = 5e-3
 """A PNode that computes for less than this in a microbatch takes longer than predicted. The processor time of messages is not counted, which is
@@ -203,7 +203,7 @@ def plan(
         stage["why"] = answer.why[stage["vnodes"][0]]
         if stage["pnode"] in problem.twins:
             stage["twin"] = problem.twins[stage["pnode"]]
-    many = _shared(problem, recipe, max(stage.seconds for stage in answer.stages.values()))
+    many = _data_parallel_forecast(problem, recipe, max(stage.seconds for stage in answer.stages.values()))
     if json:
         found["shared"] = many
         named = {"network": run.id, "name": run.definition.name, "rewrites": list(run.rewrites)}
@@ -289,16 +289,16 @@ def forecast(
     }
 
 
-def _shared(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
+def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
     """What PNodes would do that compute microbatches side by side. ``None``: none has room for the whole model. ``alone_s``: time of a
     microbatch with the placement."""
     from dcnr.orchestrator.placement.data_parallel import shared
 
-    if problem.twins or (sharing := shared(problem, SHARED_BITS)) is None:
+    if problem.twins or (sharing := shared(problem, GRADIENT_BITS)) is None:
         return None
     step = sharing.step(recipe.microbatches)
     return {
-        "gradient_bits": SHARED_BITS,
+        "gradient_bits": GRADIENT_BITS,
         "microbatches": step.microbatches,
         "step_s": step.step_s,
         "step_s_with_delay": step.delayed_s,
@@ -317,12 +317,12 @@ def _advice(many: Mapping[str, Any] | None, found: Mapping[str, Any], recipe: Re
         return "not faster: PNodes would exchange gradients for longer than they compute"
     if count > recipe.microbatches:
         return (
-            f"faster from {count} microbatches on: --gradient-bits {SHARED_BITS} --microbatches {count} "
+            f"faster from {count} microbatches on: --gradient-bits {GRADIENT_BITS} --microbatches {count} "
             f"--batch-size {count * recipe.rows}"
         )
     gain, delayed = (found["step_s"] / many[key] for key in ("step_s", "step_s_with_delay"))
     return (
-        f"{gain:.1f} times as fast on {best} PNodes with --gradient-bits {SHARED_BITS}"
+        f"{gain:.1f} times as fast on {best} PNodes with --gradient-bits {GRADIENT_BITS}"
         f"{f', {delayed:.1f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
         f"each sends {size(many['bytes_per_pnode_and_step'])} in a step"
     )

@@ -373,7 +373,7 @@ CHART_COLUMNS_MOST = 120
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Compared:
+class ComparedSession:
     """A session's settings, its results so far, and the loss of each step."""
 
     title: str
@@ -423,7 +423,7 @@ def compare(
         say(line)
 
 
-def _read(run: Run) -> Compared:
+def _read(run: Run) -> ComparedSession:
     from dcnr.session.log import Entry, trained
     from dcnr.session.record import Record
 
@@ -437,7 +437,7 @@ def _read(run: Run) -> Compared:
         recipe["muon_dtype"] = None  # The value in records of sessions without Muon, where it has no effect.
     validation = json_module.loads(info.validation or "{}")
     losses = run.history()
-    return Compared(
+    return ComparedSession(
         title=info.name or info.session[:12],
         settings={
             "network": f"{info.shown_model} {record.network[:12]}",

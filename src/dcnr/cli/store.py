@@ -40,7 +40,7 @@ def check(
     """Read all of a store, and list its missing and damaged objects. It may be in use. Exits with 1 if any are left."""
     import asyncio
 
-    url = store or _usual_store(network)
+    url = store or _default_store(network)
     found, left = asyncio.run(_check(url, repair, network))
     if json:
         listed = [{**asdict(finding), "repaired": finding.key not in left} for finding in found]
@@ -60,7 +60,7 @@ def check(
         raise typer.Exit(EXIT_FAILURE)
 
 
-def _usual_store(network: str | None) -> str:
+def _default_store(network: str | None) -> str:
     try:
         with open_client(network) as net:
             return net.status().store

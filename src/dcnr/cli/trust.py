@@ -20,8 +20,8 @@ from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, Unknow
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.protocol.messages import CertificateInfo, NodeInfo
-    from dcnr.trust.evidence import AnyEvidence, Opened
-    from dcnr.trust.responses import WrongAnswer
+    from dcnr.trust.evidence import AnyEvidence, VerifiedEvidence
+    from dcnr.trust.responses import WrongResponse
 
 app = typer.Typer(help="Whose PNodes a community trusts, and the evidence of wrong results.", no_args_is_help=True)
 
@@ -61,11 +61,11 @@ class Operator:
     def certify(self, subject: str, days: float) -> int:
         """Certify a PNode or an invite for so many days, or revoke that (0). Returns the Unix time at which it ends."""
         from dcnr.membership.identity import sign
-        from dcnr.trust.operators import CERTIFICATE, Certificate
+        from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
 
         known = self._net.certificates()
         own = (one.serial for one in known.certificates if (one.operator, one.subject) == (self.key, subject))
-        certificate = Certificate(
+        certificate = OperatorCertificate(
             community=self._community,
             subject=subject,
             serial=1 + max(own, default=0),
@@ -297,15 +297,15 @@ def _check_credit(exported: Any, *, json: bool) -> None:
 
 def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
     """Compute the step or the answer again if that is possible here. Raises :class:`ComputeError`."""
-    from dcnr.cli.processes.recomputing import answers
-    from dcnr.trust.receipts import StoredState
-    from dcnr.trust.responses import WrongAnswer
+    from dcnr.cli.processes.recomputing import run_child
+    from dcnr.trust.receipts import StoredStateClaim
+    from dcnr.trust.responses import WrongResponse
     from dcnr.trust.sums import WrongSum
 
-    if isinstance(evidence, WrongAnswer):
-        return _judge_answer(evidence, complete=complete, path=path)
+    if isinstance(evidence, WrongResponse):
+        return _judge_response(evidence, complete=complete, path=path)
     if not isinstance(evidence, WrongSum) and evidence.stored:
-        states = [StoredState.from_bytes(statement.body) for statement in evidence.stored]
+        states = [StoredStateClaim.from_bytes(statement.body) for statement in evidence.stored]
         return {"result": WRONG, "differences": [f"the stored state of VNode {state.vnode}" for state in states]}
     if reason := evidence.given_otherwise():
         return {
@@ -318,7 +318,7 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
             "reason": "it contains only what was signed, not the data from which the step can be computed again",
         }
     threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
-    (found,) = answers("dcnr.cli.processes.evidence_child", [path, threads], threads, evidence.portable)
+    (found,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, evidence.portable)
     numeric_class = evidence.account.numeric_class
     if found["numeric_class"] != numeric_class:
         return {
@@ -329,8 +329,8 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
     return {"result": WRONG if found["differences"] else NOT_WRONG, "differences": found["differences"]}
 
 
-def _judge_answer(evidence: WrongAnswer, *, complete: bool, path: Path) -> dict[str, Any]:
-    from dcnr.cli.processes.recomputing import answers
+def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> dict[str, Any]:
+    from dcnr.cli.processes.recomputing import run_child
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.roles.pnode import SERVING_THREADS
@@ -343,7 +343,7 @@ def _judge_answer(evidence: WrongAnswer, *, complete: bool, path: Path) -> dict[
         }
     answer, model = evidence.answer, analyse(from_canonical_json(evidence.definition))
     for threads in dict.fromkeys(threads_for(model, most) for most in SERVING_THREADS):
-        (found,) = answers("dcnr.cli.processes.evidence_child", [path, threads], threads, portable=False)
+        (found,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, portable=False)
         if found["serving_class"] == answer.serving_class:
             pairs = enumerate(zip(answer.tokens, found["tokens"], strict=True), 1)
             wrong = [f"token {place} is {ours}, expected {theirs}" for place, (ours, theirs) in pairs if ours != theirs]
@@ -355,10 +355,10 @@ def _judge_answer(evidence: WrongAnswer, *, complete: bool, path: Path) -> dict[
     }
 
 
-def _facts(opened: Opened) -> dict[str, Any]:
-    from dcnr.trust.responses import WrongAnswer
+def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
+    from dcnr.trust.responses import WrongResponse
 
-    if isinstance(opened.evidence, WrongAnswer):
+    if isinstance(opened.evidence, WrongResponse):
         return {
             "evidence": opened.id,
             "pnode": opened.evidence.answer.peer,
@@ -377,12 +377,12 @@ def _facts(opened: Opened) -> dict[str, Any]:
     }
 
 
-def _result_lines(opened: Opened, found: dict[str, Any]) -> list[str]:
+def _result_lines(opened: VerifiedEvidence, found: dict[str, Any]) -> list[str]:
     from dcnr.trust.evidence import Evidence
-    from dcnr.trust.responses import WrongAnswer
+    from dcnr.trust.responses import WrongResponse
 
     evidence = opened.evidence
-    if isinstance(evidence, WrongAnswer):
+    if isinstance(evidence, WrongResponse):
         stored, what, peer = (
             False,
             f"an answer to a question of {len(evidence.answer.prompt)} tokens",

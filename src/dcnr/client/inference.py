@@ -20,7 +20,7 @@ from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.recipe import MIN_TOKENS
-from dcnr.trust.responses import AnswerReceipt
+from dcnr.trust.responses import ResponseReceipt
 
 _SEEDS = 2**31
 _ATTEMPTS = 8
@@ -210,8 +210,8 @@ class Answers:
         try:
             if signed is None or not answer.ended():
                 raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its answer, or not finished it")
-            receipt = AnswerReceipt.from_bytes(signed.body)
-            if receipt != AnswerReceipt.of(question, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
+            receipt = ResponseReceipt.from_bytes(signed.body)
+            if receipt != ResponseReceipt.of(question, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
                 raise ProtocolError(f"PNode {replica.peer[:12]} has signed something else than it has answered")
         except ProtocolError:
             self._unsigned.add(replica.peer)

@@ -117,7 +117,7 @@ class Requests:
         return (await self.expect(m.PublishCharter(charters=tuple(charters)), m.CharterPublished)).version
 
     async def certify(self, certificate: Signed) -> None:
-        """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.Certificate`."""
+        """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.OperatorCertificate`."""
         await self.expect(m.Certify(certificate=certificate), m.Certified)
 
     async def certificates(self) -> m.CertificateList:

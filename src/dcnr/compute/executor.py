@@ -41,7 +41,7 @@ from dcnr.pnode.tasks import (
 from dcnr.protocol.messages import MetricValue
 from dcnr.runtime.ports import TensorTable
 from dcnr.session.recipe import grad_scale
-from dcnr.trust.bounds import Measure
+from dcnr.trust.bounds import TensorMeasure
 
 PROGRAMS_MOST = 64
 """Number of compiled segments that are kept. A program is small and fast to create, so the oldest is dropped first."""
@@ -103,7 +103,7 @@ class TorchExecutor:
             self._loaded = False
             environment.return_freed_memory()
         measures = tuple(
-            Measure(norm=_norm(tensor), direction=_direction(tensor)) for tensor in self._tensors(task.measured)
+            TensorMeasure(norm=_norm(tensor), direction=_direction(tensor)) for tensor in self._tensors(task.measured)
         )
         done = self._program(task.network, task.segment).forward(
             parameters=self._parameters(task.states, training=task.training),
@@ -130,7 +130,7 @@ class TorchExecutor:
 
     def _backward(self, task: Backward) -> BackwardDone:
         begun = time.perf_counter()
-        measures = tuple(Measure(norm=_norm(tensor)) for tensor in self._tensors(task.measured))
+        measures = tuple(TensorMeasure(norm=_norm(tensor)) for tensor in self._tensors(task.measured))
         saved: Saved = self._table.get(task.saved)
         weights = {vnode: state.gradients(task.step) for vnode, state in self._states(task.states)}
         try:

@@ -27,7 +27,7 @@ from dcnr.runtime import frames
 from dcnr.runtime.forks import ChildProcess
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
-from dcnr.trust.responses import ANSWER, AnswerReceipt
+from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 logger = logging.getLogger(__name__)
 
@@ -272,7 +272,7 @@ class ServingProcesses:
         one = self._running.get(ask.serving)
         if one is None or self._sign is None:
             return None
-        receipt = AnswerReceipt.of(ask, self._home.peer, one.told.serving_class, one.model.vocabulary, tokens)
+        receipt = ResponseReceipt.of(ask, self._home.peer, one.told.serving_class, one.model.vocabulary, tokens)
         return self._sign(ANSWER, receipt.to_bytes())
 
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
@@ -285,7 +285,7 @@ class ServingProcesses:
         post(DrawnAgain(peer=effect.peer, message=message))
 
     async def _drawn_again(self, data: bytes) -> Signed:
-        answer = AnswerReceipt.from_bytes(data)
+        answer = ResponseReceipt.from_bytes(data)
         one = self._ready(answer.serving)
         if not answer.tokens or self._sign is None:
             raise Refused("there is nothing to draw, or this PNode has no key")

@@ -14,7 +14,7 @@ from dcnr.machine import Handle, TensorRef
 from dcnr.model.network import Network, Segment
 from dcnr.protocol.messages import Deviation, MetricValue
 from dcnr.session.recipe import Recipe
-from dcnr.trust.bounds import Measure
+from dcnr.trust.bounds import TensorMeasure
 
 States = tuple[tuple[VNodeId, Handle], ...]
 
@@ -88,7 +88,7 @@ class ForwardDone:
     squares: tuple[MetricValue, ...] = ()
     correct: tuple[tuple[int, ...], ...] = ()
     """With ``Forward.top_k``: one per ``segment.costs``, see :class:`~dcnr.protocol.messages.Loss`."""
-    measures: tuple[Measure, ...] = ()
+    measures: tuple[TensorMeasure, ...] = ()
     """One per ``Forward.measured``."""
 
 
@@ -118,7 +118,7 @@ class BackwardDone:
 
     grads: tuple[TensorRef, ...]
     seconds: float
-    measures: tuple[Measure, ...] = ()
+    measures: tuple[TensorMeasure, ...] = ()
     """One per ``Backward.measured``."""
 
 

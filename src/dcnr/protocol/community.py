@@ -153,7 +153,7 @@ class Certify(Message):
     """Asks an orchestrator to keep a certificate, or a revocation. Repeating the request changes nothing."""
 
     certificate: Signed
-    """An operator's :class:`~dcnr.trust.operators.Certificate`."""
+    """An operator's :class:`~dcnr.trust.operators.OperatorCertificate`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

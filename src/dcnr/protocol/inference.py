@@ -97,7 +97,7 @@ class Answered(Message):
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
     """Of the prompt's next tokens, from its second one on. They come before the answer."""
     receipt: tuple[Signed, ...] = ()
-    """In a community, with the end: what the PNode signs about the answer (:class:`dcnr.trust.responses.AnswerReceipt`)."""
+    """In a community, with the end: what the PNode signs about the answer (:class:`dcnr.trust.responses.ResponseReceipt`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -44,7 +44,7 @@ class Stored(Message):
     sha256: Sha256
     size_bytes: int
     statement: tuple[Signed, ...] = ()
-    """In a community: the same, signed (:class:`~dcnr.trust.receipts.StoredState`)."""
+    """In a community: the same, signed (:class:`~dcnr.trust.receipts.StoredStateClaim`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

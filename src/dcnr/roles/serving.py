@@ -263,7 +263,7 @@ class _Answers:
         from dcnr.protocol.messages import Answered
         from dcnr.transport.grpc.codec import from_proto, parse
         from dcnr.transport.grpc.generated import messages_pb2
-        from dcnr.trust.responses import AnswerReceipt
+        from dcnr.trust.responses import ResponseReceipt
 
         if kind == frames.ALIVE:
             self._look()
@@ -281,7 +281,7 @@ class _Answers:
             group = min(range(len(self._groups)), key=lambda g: self._groups[g].running + self._groups[g].waiting)
             if kind == frames.AGAIN:
                 self._again.add(number)
-                receipt = AnswerReceipt.from_bytes(data)
+                receipt = ResponseReceipt.from_bytes(data)
                 self._groups[group].ask(number, receipt.question, again=len(receipt.tokens))
             elif not self._groups[group].ask(number, from_proto(parse(messages_pb2.Ask, data))):
                 self._say([(number, Answered(finish="length"))])

@@ -16,13 +16,13 @@ from dcnr.errors import ProtocolError, Refused
 from dcnr.membership.identity import Signer
 from dcnr.model.graph import json_bytes
 from dcnr.runtime.keys import verify
-from dcnr.trust.charter import CHAIN_BYTES, KEYS_MOST, Charters, Opened, Version, id_of, is_id
+from dcnr.trust.charter import CHAIN_BYTES, KEYS_MOST, Charters, OpenedEnvelope, Version, id_of, is_id
 
 PAYLOAD_TYPE = "application/vnd.dcnr.charter+json"
 
 
-def open_envelope(data: bytes) -> Opened:
-    """See :data:`dcnr.trust.charter.Open`."""
+def open_envelope(data: bytes) -> OpenedEnvelope:
+    """See :data:`dcnr.trust.charter.EnvelopeOpener`."""
     envelope = _read(data)
     signed = envelope.pae()
     for key, signature in envelope.signatures.items():

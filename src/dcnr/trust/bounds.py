@@ -26,7 +26,7 @@ LEAST_NORM = 1e-30
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Measure:
+class TensorMeasure:
     """Of one tensor. ``direction``: sums of its elements, always of the same ones. Gradients have none: theirs only stays the same
     while a network learns what is easy."""
 
@@ -82,7 +82,7 @@ class Bounds:
     direction: tuple[float, ...] = ()
     """That mean."""
 
-    def after(self, measures: Sequence[Measure]) -> tuple[Bounds, str]:
+    def after(self, measures: Sequence[TensorMeasure]) -> tuple[Bounds, str]:
         """The bounds after another step, and what is unusual; '' = nothing. ``measures``: of its microbatches.
 
         After a report, new bounds begin, which accept what was unusual.

@@ -54,9 +54,9 @@ LIMITS = {
 }
 """What a charter can limit, with what is counted. Limits of later releases are ignored."""
 
-Opened = tuple[bytes, frozenset[str]]
+OpenedEnvelope = tuple[bytes, frozenset[str]]
 """The payload of an envelope, and the keys that have signed exactly these bytes."""
-Open = Callable[[bytes], Opened]
+EnvelopeOpener = Callable[[bytes], OpenedEnvelope]
 """Opens an envelope. Raises :class:`ProtocolError` if it is malformed or a signature is wrong."""
 
 
@@ -128,7 +128,7 @@ def read_charter(payload: bytes) -> Charter:
     try:
         value = json.loads(payload)
         if not isinstance(value, dict):
-            raise ValueError(f"expected an object, found {_cut(value)}")
+            raise ValueError(f"expected an object, found {_abbreviated(value)}")
         charter = Charter(
             version=_number(value, "version", 1),
             name=_name(value),
@@ -142,7 +142,7 @@ def read_charter(payload: bytes) -> Charter:
             open=_flag(value, "open"),
             limits=_limits(value),
             protocol_min=_number(value, "protocol_min", 1),
-            expires=None if _part(value, "expires") is None else _number(value, "expires", 0),
+            expires=None if _field(value, "expires") is None else _number(value, "expires", 0),
             previous=_ids(value, "previous"),
             test=_test(value),
         )
@@ -159,7 +159,7 @@ def read_charter(payload: bytes) -> Charter:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Missing:
+class MissingSignatures:
     """Signatures that a version needs before it is valid: so many, of these keys."""
 
     count: int
@@ -178,7 +178,7 @@ class Version:
     charter: Charter
     envelope: bytes
     signers: frozenset[str]
-    missing: tuple[Missing, ...]
+    missing: tuple[MissingSignatures, ...]
     """Empty = it is valid."""
     follows: str
     """The version whose keys decided: the one before, or the last common one of those that it ends. Empty for the first one."""
@@ -200,7 +200,7 @@ class Charters:
     ``community``: its id.
     """
 
-    def __init__(self, community: str, open: Open) -> None:
+    def __init__(self, community: str, open: EnvelopeOpener) -> None:
         self.community = community
         self._open = open
         self._known: dict[str, Version] = {}
@@ -240,7 +240,7 @@ class Charters:
         common = min(
             (self._known[one].follows for one in self._competing), key=lambda one: self._known[one].charter.version
         )
-        own = _after(common, self._current, self._known)
+        own = _successor(common, self._current, self._known)
         assert own is not None
         others = (self._known[one] for one in self._competing)
         return own, *(other for other in others if other.follows == common)
@@ -288,8 +288,8 @@ class Charters:
         if (current, competing) == (self._current, self._competing):
             return False
         self._current, self._competing = current, competing
-        way = _sources([current], known)
-        beside = _sources(competing, known) - way
+        way = _ancestors([current], known)
+        beside = _ancestors(competing, known) - way
         self._known = {one: known[one] for part in (way, beside) for one in sorted(part, key=_order(known))}
         return True
 
@@ -349,7 +349,7 @@ class Charters:
                 f"version {charter.version} of the charter is signed by {min(strangers)}, which is not a key of a governor"
             )
         missing = [
-            Missing(count=lacking, keys=tuple(key for key in one.keys if key not in signers))
+            MissingSignatures(count=lacking, keys=tuple(key for key in one.keys if key not in signers))
             for one in deciding
             if (lacking := one.threshold - len(signers.intersection(one.keys))) > 0
         ]
@@ -387,17 +387,17 @@ def _placed(
     """The current version and the competing ones after ``new`` has become known."""
     if new.follows == current:
         return (current, competing) if competing else (new.id, ())
-    own = _after(new.follows, current, known)
+    own = _successor(new.follows, current, known)
     if own is None or new.id in own.ends or any(new.id in known[one].ends for one in competing):
         return current, competing  # It belongs to another side, or was replaced.
     if own.id in new.ends:
-        way = _way(new.follows, known)
+        way = _lineage(new.follows, known)
         return new.id, tuple(one for one in competing if known[one].follows in way and one not in new.ends)
     others = (*(one for one in competing if one not in new.ends), new.id)
     return current, others[:COMPETING_MOST]
 
 
-def _way(version: str, known: Mapping[str, Version]) -> set[str]:
+def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
     """The versions whose keys decided, from this one back to the first one."""
     way: set[str] = set()
     while version:
@@ -406,7 +406,7 @@ def _way(version: str, known: Mapping[str, Version]) -> set[str]:
     return way
 
 
-def _after(version: str, current: str, known: Mapping[str, Version]) -> Version | None:
+def _successor(version: str, current: str, known: Mapping[str, Version]) -> Version | None:
     """The version on the way to the current one that follows ``version``."""
     while current:
         if known[current].follows == version:
@@ -415,7 +415,7 @@ def _after(version: str, current: str, known: Mapping[str, Version]) -> Version 
     return None
 
 
-def _sources(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:
+def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:
     """These versions, and all to which they lead back."""
     found: set[str] = set()
     waiting = list(versions)
@@ -435,41 +435,41 @@ def _order(known: Mapping[str, Version]) -> Callable[[str], tuple[int, str]]:
 # --- parts of a charter: ValueError says what is wrong ------------------------------------------------------
 
 
-def _part(value: dict[str, Any], name: str) -> Any:
+def _field(value: dict[str, Any], name: str) -> Any:
     if name not in value:
         raise ValueError(f"{name} is missing")
     return value[name]
 
 
 def _number(value: dict[str, Any], name: str, least: int) -> int:
-    found = _part(value, name)
+    found = _field(value, name)
     if type(found) is not int or not least <= found <= NUMBER_MOST:
-        raise ValueError(f"{name}: expected a whole number from {least}, found {_cut(found)}")
+        raise ValueError(f"{name}: expected a whole number from {least}, found {_abbreviated(found)}")
     return found
 
 
 def _flag(value: dict[str, Any], name: str) -> bool:
-    found = _part(value, name)
+    found = _field(value, name)
     if not isinstance(found, bool):
-        raise ValueError(f"{name}: expected true or false, found {_cut(found)}")
+        raise ValueError(f"{name}: expected true or false, found {_abbreviated(found)}")
     return found
 
 
 def _test(value: dict[str, Any]) -> bool:
     if value.get("test", True) is not True:
-        raise ValueError(f"test: expected true, or no such part, found {_cut(value['test'])}")
+        raise ValueError(f"test: expected true, or no such part, found {_abbreviated(value['test'])}")
     return "test" in value
 
 
 def _name(value: dict[str, Any]) -> str:
-    found = _part(value, "name")
+    found = _field(value, "name")
     if (
         not isinstance(found, str)
         or not 0 < len(found) <= NAME_CHARACTERS
         or not found.isprintable()
         or found != found.strip()
     ):
-        raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_cut(found)}")
+        raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_abbreviated(found)}")
     return found
 
 
@@ -479,32 +479,32 @@ def is_id(text: object) -> bool:
 
 
 def _ids(value: dict[str, Any], name: str) -> tuple[str, ...]:
-    found = _part(value, name)
+    found = _field(value, name)
     if not isinstance(found, list):
-        raise ValueError(f"{name}: expected a list, found {_cut(found)}")
+        raise ValueError(f"{name}: expected a list, found {_abbreviated(found)}")
     for one in found:
         if not is_id(one):
-            raise ValueError(f"{name}: expected 64 hexadecimal characters, found {_cut(one)}")
+            raise ValueError(f"{name}: expected 64 hexadecimal characters, found {_abbreviated(one)}")
     if len(set(found)) != len(found):
         raise ValueError(f"{name}: one is there twice")
     return tuple(found)
 
 
 def _optional_ids(value: dict[str, Any], name: str) -> tuple[str, ...] | None:
-    return None if _part(value, name) is None else _ids(value, name)
+    return None if _field(value, name) is None else _ids(value, name)
 
 
 def _limits(value: dict[str, Any]) -> dict[str, int]:
-    found = _part(value, "limits")
+    found = _field(value, "limits")
     if not isinstance(found, dict):
-        raise ValueError(f"limits: expected an object, found {_cut(found)}")
+        raise ValueError(f"limits: expected an object, found {_abbreviated(found)}")
     for name, limit in found.items():
         if not name.isidentifier() or type(limit) is not int or not 0 <= limit <= NUMBER_MOST:
-            raise ValueError(f"limits: expected names with whole numbers, found {_cut({name: limit})}")
+            raise ValueError(f"limits: expected names with whole numbers, found {_abbreviated({name: limit})}")
     return found
 
 
-def _cut(value: object) -> str:
+def _abbreviated(value: object) -> str:
     """The beginning of a value that may be long."""
     text = repr(value)
     return text if len(text) <= 80 else f"{text[:80]}..."

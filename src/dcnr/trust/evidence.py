@@ -21,8 +21,8 @@ from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
-from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredState
-from dcnr.trust.responses import WrongAnswer
+from dcnr.trust.receipts import RECEIPT, STORED, Account, StoredStateClaim
+from dcnr.trust.responses import WrongResponse
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
 from dcnr.trust.sums import WrongSum
 
@@ -168,7 +168,7 @@ class Evidence:
             if other.peer == account.peer or other.result == account.result:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
         for statement in self.stored:
-            state = StoredState.from_bytes(statement.body)
+            state = StoredStateClaim.from_bytes(statement.body)
             if statement.key != self.receipt.key or not is_signed(statement, STORED, verify):
                 raise ProtocolError(f"{name} has not signed what it has stored")
             if (state.session, state.instance, state.step) != (account.session, account.instance, account.step):
@@ -203,7 +203,7 @@ def _each(hashes: Mapping[Any, Iterable[Sha256]]) -> Iterable[Sha256]:
 # --- as it is stored, and as a file --------------------------------------------------------------------------
 
 
-AnyEvidence = Evidence | WrongAnswer | WrongSum
+AnyEvidence = Evidence | WrongResponse | WrongSum
 
 
 def seal(evidence: AnyEvidence, signer: Signer) -> bytes:
@@ -212,7 +212,7 @@ def seal(evidence: AnyEvidence, signer: Signer) -> bytes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Opened:
+class VerifiedEvidence:
     """Evidence whose signatures are right."""
 
     id: Sha256
@@ -221,7 +221,7 @@ class Opened:
     """The orchestrator that has signed the description."""
 
 
-def open_sealed(data: bytes, verify: Verify) -> Opened:
+def open_sealed(data: bytes, verify: Verify) -> VerifiedEvidence:
     """Raises :class:`ProtocolError` if a bit was changed, or if it is no evidence."""
     try:
         signed = signed_from_json(json.loads(data))
@@ -232,7 +232,9 @@ def open_sealed(data: bytes, verify: Verify) -> Opened:
         raise ProtocolError("it was changed after an orchestrator had signed it")
     evidence = _read(signed.body)
     evidence.check(verify)
-    return Opened(id=Sha256(hashlib.sha256(data).hexdigest()), evidence=evidence, collector=peer_of(signed.key))
+    return VerifiedEvidence(
+        id=Sha256(hashlib.sha256(data).hexdigest()), evidence=evidence, collector=peer_of(signed.key)
+    )
 
 
 def _read(body: bytes) -> AnyEvidence:
@@ -242,7 +244,9 @@ def _read(body: bytes) -> AnyEvidence:
         raise ProtocolError(f"malformed evidence: {error}") from error
     if isinstance(value, dict) and "sum" in value:
         return WrongSum.from_json(value)
-    return WrongAnswer.from_json(value) if isinstance(value, dict) and "answer" in value else Evidence.from_bytes(body)
+    return (
+        WrongResponse.from_json(value) if isinstance(value, dict) and "answer" in value else Evidence.from_bytes(body)
+    )
 
 
 def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
@@ -251,7 +255,7 @@ def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
     return b"".join((sealed, b"\n", json_bytes(list(map(len, found))), b"\n", *found))
 
 
-def from_file(data: bytes, verify: Verify) -> tuple[Opened, dict[Sha256, bytes]]:
+def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha256, bytes]]:
     """The objects are all that the description names, or none. Raises :class:`ProtocolError` like :func:`open_sealed`, and
     :class:`CorruptObject` for a damaged object."""
     sealed, _, rest = data.partition(b"\n")

@@ -1,6 +1,6 @@
 """What a community remembers of the work of its PNodes: credit, how often each of them is audited, and quarantine.
 
-Orchestrators append *entries* to one series, each with the :class:`Work` that was settled since the entry before. The
+Orchestrators append *entries* to one series, each with the :class:`SettledWork` that was settled since the entry before. The
 :class:`Ledger` follows from these entries in their order, so everybody who reads them has the same one. It has no clock: times
 come from the entries, and whoever asks whether a quarantine lasts gives the time.
 
@@ -43,7 +43,7 @@ UNIX_S_MOST = 2**37
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Work:
+class SettledWork:
     """What a PNode has done in an interval of a session, and what became of it."""
 
     peer: PeerId
@@ -81,10 +81,10 @@ class Work:
         return value
 
     @staticmethod
-    def from_json(value: Any) -> Work:
+    def from_json(value: Any) -> SettledWork:
         """Raises ``ValueError``, ``TypeError`` or ``KeyError`` if it is malformed."""
         first, last = value["steps"]
-        work = Work(
+        work = SettledWork(
             peer=PeerId(_name(value["peer"])),
             session=SessionId(_name(value["session"])),
             instance=Instance(_count(value["instance"])),
@@ -104,7 +104,7 @@ class Work:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Entry:
+class LedgerEntry:
     """What one orchestrator has settled. ``ledger``: the complete state before this entry, so that older ones are not needed."""
 
     community: str
@@ -113,7 +113,7 @@ class Entry:
     """1, 2, ..."""
     unix_s: int
     """When it was written, by the clock of its orchestrator."""
-    works: tuple[Work, ...]
+    works: tuple[SettledWork, ...]
     ledger: Mapping[str, Any] | None = None
 
     def to_bytes(self) -> bytes:
@@ -126,15 +126,15 @@ class Entry:
         return json_bytes(value if self.ledger is None else value | {"ledger": dict(self.ledger)})
 
     @staticmethod
-    def from_bytes(data: bytes) -> Entry:
+    def from_bytes(data: bytes) -> LedgerEntry:
         """Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
-            return Entry(
+            return LedgerEntry(
                 community=_name(value["community"]),
                 number=_count(value["number"]),
                 unix_s=_count(value["unix_s"], UNIX_S_MOST),
-                works=tuple(map(Work.from_json, value["works"])),
+                works=tuple(map(SettledWork.from_json, value["works"])),
                 ledger=None if "ledger" not in value else dict(value["ledger"]),
             )
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
@@ -142,7 +142,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Failure:
+class AuditFailure:
     """A reason for a quarantine."""
 
     unix_s: int
@@ -166,7 +166,7 @@ class Failure:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Record:
+class PNodeRecord:
     """What is known of a PNode."""
 
     credit_flops: int = 0
@@ -175,7 +175,7 @@ class Record:
     """Consecutive audits that it has passed."""
     withheld: int = 0
     """Consecutive audits for which it did not supply the data."""
-    failures: tuple[Failure, ...] = ()
+    failures: tuple[AuditFailure, ...] = ()
     """The newest ones, oldest first."""
     until_unix_s: int = 0
     """End of its newest quarantine."""
@@ -210,7 +210,7 @@ class _Settled:
     spans: tuple[_Span, ...]
 
 
-_Place = tuple[SessionId, Instance, PeerId]
+_SettledKey = tuple[SessionId, Instance, PeerId]
 
 
 class Ledger:
@@ -220,19 +220,19 @@ class Ledger:
         self._limits = limits
         self.entries = 0
         """Number of the newest entry."""
-        self.records: dict[PeerId, Record] = {}
+        self.records: dict[PeerId, PNodeRecord] = {}
         self.sessions: dict[SessionId, dict[PeerId, Tally]] = {}
         """Those with the newest work, the newest one last."""
         self.obstacles: dict[SessionId, dict[str, int]] = {}
         """For the same sessions: how many steps could not be audited, by the reason."""
-        self._settled: dict[_Place, _Settled] = {}
+        self._settled: dict[_SettledKey, _Settled] = {}
         self._suspected: dict[PeerId, int] = {}
         """Audits that a PNode has to pass until it is not suspected any more."""
 
     # --- what follows from the entries ----------------------------------------------------------------------
 
-    def record(self, peer: PeerId) -> Record:
-        return self.records.get(peer, Record())
+    def record(self, peer: PeerId) -> PNodeRecord:
+        return self.records.get(peer, PNodeRecord())
 
     def rate(self, peer: PeerId, trusted: bool) -> float:
         """The probability with which an interval of a PNode is audited, drawn for each interval.
@@ -261,14 +261,14 @@ class Ledger:
         record = self.record(peer)
         return str(record.failures[-1]) if unix_s < record.until_unix_s else ""
 
-    def has(self, work: Work) -> bool:
+    def has(self, work: SettledWork) -> bool:
         """Whether this, or more, was reported of these steps. They are forgotten after :data:`SETTLED_ENTRIES` entries."""
         before = self._spans(work)
-        return _joined(before, _span_of(work)) == before
+        return _merged(before, _span_of(work)) == before
 
     # --- entries --------------------------------------------------------------------------------------------
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: LedgerEntry) -> None:
         """Apply the next entry. Raises :class:`ProtocolError`, without a change, if its ledger is malformed."""
         if entry.ledger is not None:
             self._restore(entry.ledger)
@@ -282,9 +282,9 @@ class Ledger:
             del self.sessions[session]
             self.obstacles.pop(session, None)
 
-    def _settle(self, work: Work, unix_s: int) -> None:
+    def _settle(self, work: SettledWork, unix_s: int) -> None:
         before = self._spans(work)
-        after = _joined(before, _span_of(work))
+        after = _merged(before, _span_of(work))
         if after == before:
             return  # It was reported before.
         self._settled[work.session, work.instance, work.peer] = _Settled(entry=self.entries, spans=_shortened(after))
@@ -306,18 +306,18 @@ class Ledger:
             obstacles = self.obstacles.setdefault(work.session, {})
             obstacles[work.obstacle] = obstacles.get(work.obstacle, 0) + steps
 
-        record = self.records.get(work.peer, Record())
+        record = self.records.get(work.peer, PNodeRecord())
         record = replace(record, credit_flops=record.credit_flops + _credit(after) - _credit(before))
         if more((work.result,)) > 0:
             record = self.judged(record, work, unix_s)
         self.records[work.peer] = record
 
-    def _spans(self, work: Work) -> tuple[_Span, ...]:
+    def _spans(self, work: SettledWork) -> tuple[_Span, ...]:
         """What was reported of this PNode's steps in the session."""
         settled = self._settled.get((work.session, work.instance, work.peer))
         return () if settled is None else settled.spans
 
-    def judged(self, record: Record, work: Work, unix_s: int) -> Record:
+    def judged(self, record: PNodeRecord, work: SettledWork, unix_s: int) -> PNodeRecord:
         """The record after the result of another interval."""
         if work.result == UNAUDITED:
             return record
@@ -334,7 +334,7 @@ class Ledger:
         if 0 < withheld < self._limits.withheld_most or unix_s < record.until_unix_s:
             return record  # What is found during a quarantine was computed before it.
         limits = self._limits
-        failure = Failure(
+        failure = AuditFailure(
             unix_s=unix_s,
             session=work.session,
             first=work.first,
@@ -408,7 +408,7 @@ def moment(unix_s: int) -> str:
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def chance(rate: float, liar_share: float, intervals: int) -> float:
+def detection_probability(rate: float, liar_share: float, intervals: int) -> float:
     """The probability with which a PNode was found that lies in this share of its intervals, if each of them was audited with
     probability ``rate``."""
     return 1 - (1 - rate * liar_share) ** intervals
@@ -417,7 +417,7 @@ def chance(rate: float, liar_share: float, intervals: int) -> float:
 # --- spans of settled steps ----------------------------------------------------------------------------------
 
 
-def _span_of(work: Work) -> _Span:
+def _span_of(work: SettledWork) -> _Span:
     return _Span(
         first=work.first,
         last=work.last,
@@ -426,7 +426,7 @@ def _span_of(work: Work) -> _Span:
     )
 
 
-def _joined(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
+def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
     """``spans`` with another report. They are in order and do not overlap."""
     apart = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
@@ -476,9 +476,9 @@ def _count(value: Any, most: int = 2**63) -> int:
     return value
 
 
-def _record(parts: Any) -> Record:
+def _record(parts: Any) -> PNodeRecord:
     credit, passed, withheld, until, failures = parts
-    found = Record(
+    found = PNodeRecord(
         credit_flops=_count(credit, 2**200),
         passed=_count(passed),
         withheld=_count(withheld),
@@ -490,9 +490,9 @@ def _record(parts: Any) -> Record:
     return found
 
 
-def _failure(parts: Any) -> Failure:
+def _failure(parts: Any) -> AuditFailure:
     unix_s, session, first, last, withheld, evidence = parts
-    return Failure(
+    return AuditFailure(
         unix_s=_count(unix_s, UNIX_S_MOST),
         session=SessionId(_name(session)),
         first=_count(first),

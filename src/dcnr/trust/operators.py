@@ -18,7 +18,7 @@ from dcnr.errors import ProtocolError, Refused
 from dcnr.model.graph import json_bytes
 
 CERTIFICATE = "certificate"
-"""The purpose of the signature of a :class:`Certificate`."""
+"""The purpose of the signature of a :class:`OperatorCertificate`."""
 CERTIFICATE_BYTES = 512
 """Largest certificate: twice what one needs."""
 NUMBER_MOST = 2**53
@@ -26,7 +26,7 @@ NUMBER_MOST = 2**53
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Certificate:
+class OperatorCertificate:
     """The statement of an operator, who signs it."""
 
     community: str
@@ -49,7 +49,7 @@ class Certificate:
         )
 
 
-def read_certificate(body: bytes) -> Certificate:
+def read_certificate(body: bytes) -> OperatorCertificate:
     """Raises :class:`ProtocolError` for anything else than a certificate."""
     if len(body) > CERTIFICATE_BYTES:
         raise ProtocolError(f"a certificate may have at most {CERTIFICATE_BYTES} bytes, found {len(body)}")
@@ -63,7 +63,7 @@ def read_certificate(body: bytes) -> Certificate:
         raise ProtocolError("malformed certificate: community and subject are texts")
     if not all(type(number) is int and 0 <= number <= NUMBER_MOST for number in (serial, until_unix_s)):
         raise ProtocolError("malformed certificate: serial and until_unix_s are whole numbers from 0 to 2^53")
-    return Certificate(community=community, subject=subject, serial=serial, until_unix_s=until_unix_s)
+    return OperatorCertificate(community=community, subject=subject, serial=serial, until_unix_s=until_unix_s)
 
 
 def check_operator(key: str, operators: Collection[str]) -> None:
@@ -79,18 +79,18 @@ class Certificates:
     """The newest certificate of each operator for each subject. Signatures were checked before."""
 
     def __init__(self) -> None:
-        self._by_subject: dict[str, dict[str, Certificate]] = {}
+        self._by_subject: dict[str, dict[str, OperatorCertificate]] = {}
         """Then by operator, in the order of their first certificates."""
 
-    def __iter__(self) -> Iterator[tuple[str, Certificate]]:
+    def __iter__(self) -> Iterator[tuple[str, OperatorCertificate]]:
         """Each with the key of its operator."""
         for found in self._by_subject.values():
             yield from found.items()
 
-    def newest(self, operator: str, subject: str) -> Certificate | None:
+    def newest(self, operator: str, subject: str) -> OperatorCertificate | None:
         return self._by_subject.get(subject, {}).get(operator)
 
-    def add(self, operator: str, certificate: Certificate) -> bool:
+    def add(self, operator: str, certificate: OperatorCertificate) -> bool:
         """Whether it is newer than what was known."""
         known = self.newest(operator, certificate.subject)
         if known is not None and known.serial >= certificate.serial:

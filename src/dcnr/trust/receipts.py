@@ -24,7 +24,7 @@ RECEIPT = "receipt"
 """The purpose of the signature."""
 
 STORED = "stored state"
-"""The purpose of the signature of a :class:`StoredState`."""
+"""The purpose of the signature of a :class:`StoredStateClaim`."""
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
@@ -164,7 +164,7 @@ class Account:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredState:
+class StoredStateClaim:
     """The statement of a host that it has stored this state. The account of the step must name the same hash."""
 
     session: SessionId
@@ -177,11 +177,11 @@ class StoredState:
         return json_bytes([self.session, self.instance, self.step, self.vnode, self.sha256])
 
     @staticmethod
-    def from_bytes(data: bytes) -> StoredState:
+    def from_bytes(data: bytes) -> StoredStateClaim:
         """Raises :class:`ProtocolError` if it is malformed."""
         try:
             session, instance, step, vnode, sha256 = json.loads(data)
-            return StoredState(
+            return StoredStateClaim(
                 session=SessionId(str(session)),
                 instance=Instance(int(instance)),
                 step=int(step),
@@ -204,7 +204,7 @@ def _mapped(value: Iterable[Any]) -> dict[Way, tuple[Sha256, ...]]:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Step:
+class _PendingAccount:
     closed: int = 0
     """Parts of microbatches whose last task has ended."""
     grad_scale: float = 1.0
@@ -251,7 +251,7 @@ class Bookkeeper:
         self._updated = updated
         self._next = base_step + 1
         self._previous = Sha256("")
-        self._steps: dict[int, _Step] = {}
+        self._steps: dict[int, _PendingAccount] = {}
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
         """The state of a VNode that is never updated."""
@@ -330,8 +330,8 @@ class Bookkeeper:
             self._next += 1
         return made
 
-    def _of(self, step: int) -> _Step:
-        return self._steps.setdefault(step, _Step())
+    def _of(self, step: int) -> _PendingAccount:
+        return self._steps.setdefault(step, _PendingAccount())
 
 
 def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:

@@ -12,7 +12,7 @@ from dcnr.session.log import PLACING, Entry, Spot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class RecomputationPlan:
     """Recompute from the commit of ``base_step`` (0 = init) and compare at ``commits``, the last of which ends it."""
 
     base_step: int
@@ -20,7 +20,7 @@ class Plan:
     numeric_class: str
 
 
-def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int | None) -> Plan:
+def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int | None) -> RecomputationPlan:
     """Round the range first..last outward to commits.
 
     Raises :class:`NotFound` if there is no commit at the end of the range, and :class:`UsageError` if machines of several
@@ -42,7 +42,9 @@ def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int
         )
     if not classes:
         raise NotFound("no PNode has computed a step of the session yet")
-    return Plan(base_step=base, commits=tuple(s for s in steps if base < s <= end), numeric_class=next(iter(classes)))
+    return RecomputationPlan(
+        base_step=base, commits=tuple(s for s in steps if base < s <= end), numeric_class=next(iter(classes))
+    )
 
 
 def classes_of(entries: Iterable[Entry], base: int, end: int) -> frozenset[str]:
@@ -86,7 +88,7 @@ class RecordedSteps:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class RecomputationVerdict:
     """Both hashes cover every VNode's state object at every commit of the range."""
 
     session: str
@@ -116,7 +118,9 @@ def combined(states: Mapping[int, Mapping[str, str]]) -> str:
     return hashlib.sha256("".join(lines).encode()).hexdigest()
 
 
-def compared(recorded: RecordedSteps, states: Mapping[int, Mapping[str, str]], differences: Iterable[str]) -> Verdict:
+def compared(
+    recorded: RecordedSteps, states: Mapping[int, Mapping[str, str]], differences: Iterable[str]
+) -> RecomputationVerdict:
     """The verdict on recomputed ``states`` (step of a commit to VNode to sha256). ``differences``: those of the losses."""
     found = list(differences)
     for step, expected_states in recorded.states.items():
@@ -125,7 +129,7 @@ def compared(recorded: RecordedSteps, states: Mapping[int, Mapping[str, str]], d
             if here != sha256:
                 found.append(f"step {step}, VNode {vnode}: the session has {sha256}, recomputed {here}")
     ours = {step: {v: s for v, s in each.items() if v in recorded.states[step]} for step, each in states.items()}
-    return Verdict(
+    return RecomputationVerdict(
         session=recorded.session,
         base_step=recorded.base_step,
         last_step=recorded.last_step,

@@ -35,7 +35,7 @@ def served_id(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AnswerReceipt:
+class ResponseReceipt:
     """``tokens``: what the PNode has drawn after ``prompt``."""
 
     peer: PeerId
@@ -56,9 +56,9 @@ class AnswerReceipt:
     """Tokens that could not be drawn before the answer had ``min_tokens``."""
 
     @staticmethod
-    def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> AnswerReceipt:
+    def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> ResponseReceipt:
         """What a PNode has to sign about its answer to a request."""
-        return AnswerReceipt(
+        return ResponseReceipt(
             peer=peer,
             serving=ask.serving,
             serving_class=serving_class,
@@ -78,11 +78,11 @@ class AnswerReceipt:
         return json_bytes(values)
 
     @staticmethod
-    def from_bytes(data: bytes) -> AnswerReceipt:
+    def from_bytes(data: bytes) -> ResponseReceipt:
         """Raises :class:`ProtocolError` if it is malformed, or cannot be written again."""
         try:
             value = json.loads(data.decode())
-            receipt = AnswerReceipt(
+            receipt = ResponseReceipt(
                 peer=PeerId(str(value["peer"])),
                 serving=str(value["serving"]),
                 serving_class=str(value["serving_class"]),
@@ -137,14 +137,14 @@ def _number(value: Any) -> Any:
     return value
 
 
-def first_wrong(claimed: AnswerReceipt, computed: AnswerReceipt) -> int:
+def first_wrong(claimed: ResponseReceipt, computed: ResponseReceipt) -> int:
     """The place of the first token that another PNode has drawn otherwise; -1 = none."""
     pairs = enumerate(zip(claimed.tokens, computed.tokens, strict=True))
     return next((place for place, (ours, theirs) in pairs if ours != theirs), -1)
 
 
 @dataclass(frozen=True, kw_only=True)
-class WrongAnswer:
+class WrongResponse:
     """The evidence. Whoever has the weights can draw the tokens again."""
 
     receipt: Signed
@@ -176,10 +176,10 @@ class WrongAnswer:
         )
 
     @staticmethod
-    def from_json(value: Any) -> WrongAnswer:
+    def from_json(value: Any) -> WrongResponse:
         """Raises :class:`ProtocolError` if it is malformed."""
         try:
-            return WrongAnswer(
+            return WrongResponse(
                 receipt=signed_from_json(value["answer"]),
                 auditors=tuple(map(signed_from_json, value["auditors"])),
                 definition=str(value["definition"]).encode(),
@@ -193,14 +193,14 @@ class WrongAnswer:
             raise ProtocolError(f"malformed evidence: {error}") from error
 
     @cached_property
-    def answer(self) -> AnswerReceipt:
+    def answer(self) -> ResponseReceipt:
         """What the accused PNode has signed."""
-        return AnswerReceipt.from_bytes(self.receipt.body)
+        return ResponseReceipt.from_bytes(self.receipt.body)
 
     @cached_property
-    def others(self) -> tuple[AnswerReceipt, ...]:
+    def others(self) -> tuple[ResponseReceipt, ...]:
         """What its auditors have signed."""
-        return tuple(AnswerReceipt.from_bytes(receipt.body) for receipt in self.auditors)
+        return tuple(ResponseReceipt.from_bytes(receipt.body) for receipt in self.auditors)
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:

@@ -14,7 +14,7 @@ from dcnr.protocol.base import Signed
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import Account
 
-Found = TypeVar("Found")
+Finding = TypeVar("Finding")
 
 PASSED, FAILED, WITHHELD, UNAUDITED = "passed", "failed", "withheld", "unaudited"
 CONSISTENT = "consistent"
@@ -36,7 +36,7 @@ OBSTACLES: Mapping[str, str] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class AuditorOutcome:
     """What one auditor has found. ``accounts``: one per step, up to the first one whose result differs; if it could not compute
     them there is a ``reason``."""
 
@@ -59,7 +59,9 @@ class Outcome:
     the tolerance."""
 
 
-def verdict(claimed: Sequence[Account], outcomes: Sequence[Outcome], is_trusted: Callable[[PeerId], bool]) -> str:
+def verdict(
+    claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
+) -> str:
     """The result of an audit; '' = another auditor is needed. ``outcomes``: all of the audited numeric class, or all of others.
 
     :func:`decided` has the rule. That a PNode withholds data must be reported by a trusted auditor as well. Across classes, results agree
@@ -73,10 +75,10 @@ def verdict(claimed: Sequence[Account], outcomes: Sequence[Outcome], is_trusted:
 
 
 def decided(
-    computed: Sequence[Found],
-    differs: Callable[[Found], bool],
-    agree: Callable[[Found, Found], bool],
-    is_trusted: Callable[[Found], bool],
+    computed: Sequence[Finding],
+    differs: Callable[[Finding], bool],
+    agree: Callable[[Finding, Finding], bool],
+    is_trusted: Callable[[Finding], bool],
 ) -> str:
     """What follows from the results of auditors: ``PASSED``, ``FAILED``, or '' if another one is needed. ``differs``: from the audited one.
 
@@ -94,7 +96,7 @@ def decided(
 
 
 def contradicts(
-    claimed: Sequence[Account], outcomes: Sequence[Outcome], is_trusted: Callable[[PeerId], bool]
+    claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> PeerId:
     """A trusted auditor whose result differs from the claimed one, if none that is trusted has found the same; '' = there is none. Alone, it
     accuses nobody."""
@@ -102,18 +104,18 @@ def contradicts(
     return trusted[0].auditor if trusted and all(_differs(claimed, outcome) for outcome in trusted) else PeerId("")
 
 
-def is_withheld(outcomes: Sequence[Outcome]) -> bool:
+def is_withheld(outcomes: Sequence[AuditorOutcome]) -> bool:
     """Whether two auditors did not get what the audited PNode had received, or not in time."""
     return sum(outcome.withheld or outcome.late for outcome in outcomes) >= 2
 
 
-def _differs(claimed: Sequence[Account], outcome: Outcome) -> bool:
+def _differs(claimed: Sequence[Account], outcome: AuditorOutcome) -> bool:
     if outcome.deviations:
         return not all(deviation.error <= 1 for deviation in outcome.deviations)
     return first_difference(claimed, outcome.accounts) > 0
 
 
-def _agree(one: Outcome, other: Outcome) -> bool:
+def _agree(one: AuditorOutcome, other: AuditorOutcome) -> bool:
     """Whether two auditors have found the same. Those of the audited class end at the first difference."""
     if one.deviations:
         pairs = zip(one.deviations, other.deviations, strict=True)
@@ -122,6 +124,6 @@ def _agree(one: Outcome, other: Outcome) -> bool:
     return last.step == another.step and last.result == another.result
 
 
-def answers(outcomes: Iterable[Outcome]) -> list[Signed]:
+def last_receipts(outcomes: Iterable[AuditorOutcome]) -> list[Signed]:
     """The last receipt of each auditor, which covers the ones before it."""
     return [outcome.receipts[-1] for outcome in outcomes if outcome.receipts]

@@ -22,13 +22,13 @@ from dcnr.runtime.forks import FORK_SERVERS, PNODE, ChildProcess, can_fork
 
 _MEMORY_SHARE = 0.5
 """Of the available memory: the rest is for the machine's owner."""
-_PIECE_BYTES = 64 << 20
+_BLOCK_BYTES = 64 << 20
 _WRITING_SHARE = 0.25
 """Of the time, for writing the memory. Reading it again at the end takes less."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Worker:
+class CoreReport:
     """What one process has found."""
 
     rounds: int
@@ -42,14 +42,14 @@ class Worker:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Result:
+class StressResult:
     results: int
     """Number of results that were compared."""
     memory_bytes: int
     faults: tuple[str, ...]
 
 
-def judge(workers: Sequence[Worker]) -> Result:
+def judge(workers: Sequence[CoreReport]) -> StressResult:
     """Compare each result with the later ones, and those of the cores with each other."""
     faults = []
     for number, worker in enumerate(workers, 1):
@@ -64,14 +64,14 @@ def judge(workers: Sequence[Worker]) -> Result:
             usual = counted.most_common(1)[0][0]
             others = [str(n) for n, worker in enumerate(workers, 1) if worker.kernels[name] != usual]
             faults.append(f"kernel {name} gave another result than usual in process {', '.join(others)}")
-    return Result(
+    return StressResult(
         results=sum(len(worker.kernels) * worker.rounds for worker in workers),
         memory_bytes=sum(worker.memory_bytes for worker in workers),
         faults=tuple(faults),
     )
 
 
-def examine(seconds: float, cores: int, memory_bytes: int) -> Result:
+def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
     """Compute on ``cores`` for ``seconds``, and check at most half of ``memory_bytes``. Raises :class:`ComputeError`."""
     share = int(memory_bytes * _MEMORY_SHARE / cores)
     environment = os.environ | ({} if can_fork() else variables(1, portable=False))
@@ -94,7 +94,7 @@ def examine(seconds: float, cores: int, memory_bytes: int) -> Result:
             complaints.seek(0)
             last = complaints.read().decode(errors="replace").strip().splitlines()[-1:]
             raise ComputeError(f"a computing process failed: {last[0] if last else f'exit {code}'}")
-    return judge([Worker(**json.loads(said)) for said in outputs])
+    return judge([CoreReport(**json.loads(said)) for said in outputs])
 
 
 def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
@@ -107,8 +107,8 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
     begun = time.monotonic()
     pieces: list[memoryview] = []
     written: list[bytes] = []
-    while (len(pieces) + 1) * _PIECE_BYTES <= memory_bytes and time.monotonic() - begun <= seconds * _WRITING_SHARE:
-        words: Any = np.random.Philox(key=len(pieces)).random_raw(_PIECE_BYTES // 8)
+    while (len(pieces) + 1) * _BLOCK_BYTES <= memory_bytes and time.monotonic() - begun <= seconds * _WRITING_SHARE:
+        words: Any = np.random.Philox(key=len(pieces)).random_raw(_BLOCK_BYTES // 8)
         pieces.append(memoryview(words))
         written.append(hashlib.sha256(pieces[-1]).digest())
     end = begun + seconds * (1 - _WRITING_SHARE)
@@ -128,7 +128,7 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
         "rounds": rounds,
         "kernels": first,
         "changed": dict(changed),
-        "memory_bytes": len(pieces) * _PIECE_BYTES,
+        "memory_bytes": len(pieces) * _BLOCK_BYTES,
         "memory_changed": memory_changed,
     }
 

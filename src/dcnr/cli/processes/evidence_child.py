@@ -33,7 +33,7 @@ from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable
 from dcnr.trust.evidence import Evidence, from_file
 from dcnr.trust.receipts import Account
-from dcnr.trust.responses import WrongAnswer
+from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
 
 NOBODY = PeerId("")
@@ -189,7 +189,7 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
     return found
 
 
-def drawn_again(evidence: WrongAnswer, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
+def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
     """The tokens that this machine draws in place of those of an answer, if it has the same serving class."""
     from dcnr.compute import environment
 
@@ -239,7 +239,7 @@ def check(path: Path, threads: int) -> dict[str, object]:
     """What computing the step again has shown."""
     opened, objects = from_file(path.read_bytes(), verify)
     evidence = opened.evidence
-    if isinstance(evidence, WrongAnswer):
+    if isinstance(evidence, WrongResponse):
         return drawn_again(evidence, objects, threads)
     if isinstance(evidence, WrongSum):
         return summed_again(evidence, objects)

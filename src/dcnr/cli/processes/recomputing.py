@@ -25,13 +25,13 @@ from dcnr.runtime.forks import FORK_SERVERS, ChildProcess, can_fork, computing
 from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
-from dcnr.trust.recomputation import RecordedSteps, Verdict, compared, plan
+from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
 
 
-def answers(
+def run_child(
     module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
 ) -> Iterator[Any]:
     """Run ``python -m MODULE ARGUMENTS`` as a numeric class needs it, and yield its JSON lines. Raises :class:`ComputeError` if it fails
@@ -124,7 +124,9 @@ def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, 
     return 1, record.recipe.exact == "portable"
 
 
-def recompute(address: str, recorded: RecordedSteps, on_step: Callable[[int, bool], None] | None = None) -> Verdict:
+def recompute(
+    address: str, recorded: RecordedSteps, on_step: Callable[[int, bool], None] | None = None
+) -> RecomputationVerdict:
     """Compute the steps in a child process with the class's environment and compare.
 
     ``on_step`` is called with (step, whether the loss is equal) for each step. Raises :class:`ComputeError` if the child fails.
@@ -169,4 +171,4 @@ def _child(address: str, recorded: RecordedSteps) -> Iterable[Any]:
                 }
             )
         )
-        yield from answers("dcnr.cli.processes.verify_child", [folder], recorded.threads, recorded.portable)
+        yield from run_child("dcnr.cli.processes.verify_child", [folder], recorded.threads, recorded.portable)

@@ -70,7 +70,7 @@ def columns_of(definition: Definition) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def _say(line: dict[str, Any]) -> None:
+def _emit(line: dict[str, Any]) -> None:
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()
 
@@ -104,10 +104,10 @@ def recompute(folder: Path) -> None:
                 trainer.load_weights(objects)
         while trainer.steps_done < max(commits):
             done = trainer.step()
-            _say({"step": done.step, "loss": done.loss})
+            _emit({"step": done.step, "loss": done.loss})
             if done.step in commits:
                 states = {vnode: hashlib.sha256(data).hexdigest() for vnode, data in trainer.state_objects().items()}
-                _say({"commit": done.step, "states": states})
+                _emit({"commit": done.step, "states": states})
 
 
 def main() -> int:

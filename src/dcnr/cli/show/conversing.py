@@ -65,7 +65,7 @@ class Terminal:
 
     def _answer(self, question: str) -> bool:
         """Show the answer while it comes. Returns whether the person has stopped it."""
-        forgotten, shown = self._conversation.forgotten, _Shown()
+        forgotten, shown = self._conversation.forgotten, _StreamedResponse()
         try:
             with ExitStack() as waiting, closing(self._loop.iterate(self._conversation.ask(question))) as parts:
                 waiting.enter_context(_busy())
@@ -91,7 +91,7 @@ class Terminal:
         return shown.finish == STOPPED
 
 
-class _Shown:
+class _StreamedResponse:
     """An answer on the screen."""
 
     def __init__(self) -> None:

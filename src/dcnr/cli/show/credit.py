@@ -28,7 +28,7 @@ def print_credits(credits: Iterable[Credit]) -> None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Checked:
+class VerifiedCredit:
     """What follows from an exported file. ``entries``: the number of signed entries."""
 
     community: str
@@ -45,7 +45,7 @@ def read_export(content: bytes) -> Any:
     return value if isinstance(value, dict) and "ledger" in value else None
 
 
-def check_export(value: Any) -> Checked:
+def check_export(value: Any) -> VerifiedCredit:
     """Check all signatures, and compute the credit again. Raises :class:`ProtocolError` if something was changed or left out."""
     try:
         name, signed, charters = str(value["community"]), list(value["ledger"]), list(value["charters"])
@@ -60,4 +60,4 @@ def check_export(value: Any) -> Checked:
         if entry.number != ledger.entries + 1 and not (first and entry.ledger is not None):
             raise ProtocolError(f"entry {ledger.entries + 1} of the ledger is missing")
         ledger.add(entry)
-    return Checked(community=name, entries=len(signed), credits=credits_of(ledger))
+    return VerifiedCredit(community=name, entries=len(signed), credits=credits_of(ledger))

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo
 
 
-class Lines:
+class EventLines:
     """What happens in a session, in lines for people, with the names of PNodes in place of their ids."""
 
     def __init__(self, nodes: Callable[[], Iterable[NodeInfo]]) -> None:
@@ -45,10 +45,10 @@ class Lines:
         return printable(self._names.in_text(line))
 
 
-class View(Protocol):
+class SessionView(Protocol):
     """Something that shows a session."""
 
-    def __enter__(self) -> View: ...
+    def __enter__(self) -> SessionView: ...
 
     def __exit__(self, *_: object) -> None: ...
 
@@ -74,7 +74,7 @@ class JsonView:
 class PlainView:
     """Prints plain lines, about twenty for the steps of a session."""
 
-    def __init__(self, steps: int, lines: Lines, done: int) -> None:
+    def __init__(self, steps: int, lines: EventLines, done: int) -> None:
         self._meter = Meter(steps, done)
         self._lines = lines
         self._every = max(1, steps // 20)
@@ -96,7 +96,7 @@ class PlainView:
 class BarView:
     """Shows a progress bar with figures, and event lines above it."""
 
-    def __init__(self, steps: int, lines: Lines, done: int) -> None:
+    def __init__(self, steps: int, lines: EventLines, done: int) -> None:
         from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
         self._meter = Meter(steps, done)
@@ -131,11 +131,11 @@ class BarView:
             self._progress.console.print(line, markup=False)
 
 
-def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> View:
+def view(steps: int, json: bool, nodes: Callable[[], Iterable[NodeInfo]], done: int) -> SessionView:
     """Choose the view that suits standard output."""
     if json:
         return JsonView()
-    lines = Lines(nodes)
+    lines = EventLines(nodes)
     return BarView(steps, lines, done) if out().is_terminal else PlainView(steps, lines, done)
 
 
@@ -178,9 +178,9 @@ def follow_or_detach(
         if log_dir is None:
             fine = follow(run, steps, json, nodes, done)
         else:
-            from dcnr.cli.show.log_dir import SessionLog
+            from dcnr.cli.show.log_dir import EventRecorder
 
-            with SessionLog(log_dir, run.id) as log:
+            with EventRecorder(log_dir, run.id) as log:
                 fine = follow(log.record(run.events(log.last_step)), steps, json, nodes, done)
     except KeyboardInterrupt:
         warn("detached; the session continues")

@@ -34,7 +34,7 @@ def prepare(folder: Path) -> None:
             pass
 
 
-class SessionLog:
+class EventRecorder:
     """The files of one session in ``folder``. If they exist, they are continued after ``last_step``.
 
     The JSON lines decide where to continue. An incomplete last line is removed and, if it was a step, requested again. So
@@ -94,7 +94,7 @@ class SessionLog:
             self._last = values
         self._lines.truncate(whole)
 
-    def __enter__(self) -> SessionLog:
+    def __enter__(self) -> EventRecorder:
         return self
 
     def __exit__(self, *_: object) -> None:

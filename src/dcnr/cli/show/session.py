@@ -37,7 +37,7 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
 
 def audit_facts(info: SessionInfo) -> dict[str, Any]:
     """How much of a session was computed again, and how likely that has found a PNode that lies in a share of its intervals."""
-    from dcnr.trust.ledger import chance
+    from dcnr.trust.ledger import detection_probability
 
     intervals, audited = (
         sum(getattr(tally, name) for tally in info.audits) for name in ("intervals", "audited_intervals")
@@ -46,8 +46,8 @@ def audit_facts(info: SessionInfo) -> dict[str, Any]:
     return {
         "steps": sum(tally.steps for tally in info.audits),
         "audited_steps": sum(tally.audited_steps for tally in info.audits),
-        "found_if_one_of_10": chance(audited / intervals, 0.1, longest) if audited else 0.0,
-        "found_if_one_of_100": chance(audited / intervals, 0.01, longest) if audited else 0.0,
+        "found_if_one_of_10": detection_probability(audited / intervals, 0.1, longest) if audited else 0.0,
+        "found_if_one_of_100": detection_probability(audited / intervals, 0.01, longest) if audited else 0.0,
         "unaudited": {each.obstacle: each.steps for each in info.unaudited},
         "pnodes": {tally.peer: {n: v for n, v in asdict(tally).items() if n != "peer"} for tally in info.audits},
     }

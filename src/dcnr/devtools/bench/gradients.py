@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
 from dcnr.runtime.forks import FORK_SERVERS
 
@@ -45,7 +45,7 @@ def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
         with FORK_SERVERS.hold():
             for seed, (kind, (bits, delay)) in product(range(rounds), KINDS.items()):
                 warn(f"{optimizer}, seed {seed}, {kind.replace('_', ' ')}")
-                losses[kind] += answers(__name__, [optimizer, bits, seed, *sizes, delay], 1, portable=False)
+                losses[kind] += run_child(__name__, [optimizer, bits, seed, *sizes, delay], 1, portable=False)
         for kind, (at, when) in product(("8_bits", "delay"), enumerate(("before_accident", "at_the_end"))):
             samples = {each: [found[at] for found in losses[each]] for each in (kind, "float32")}
             value = mean(samples[kind]) / mean(samples["float32"])

@@ -12,7 +12,7 @@ from typing import Any
 
 import psutil
 
-from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.processes.recomputing import run_child
 from dcnr.devtools.bench.data import peak_bytes
 from dcnr.runtime.forks import FORK_SERVERS
 
@@ -26,7 +26,7 @@ def measure(rounds: int) -> list[dict[str, Any]]:
     with FORK_SERVERS.hold():
         for _ in range(rounds):
             for form in FORMS:
-                samples[form] += answers(__name__, [form, ROWS, DIM], 1, portable=False)
+                samples[form] += run_child(__name__, [form, ROWS, DIM], 1, portable=False)
     value = median(samples["run"]) / median(samples["written"])
     return [
         {

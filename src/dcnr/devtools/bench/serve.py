@@ -21,7 +21,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
 from dcnr.errors import ComputeError, UsageError
 
@@ -94,7 +94,7 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
 def compared(model: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
     """The speeds of a model, relative to those of other programs."""
     warn(f"loading {model} in each program")
-    for found in answers(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
+    for found in run_child(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
         if "left_out" in found:
             yield {"bench": "serve", "model": model, **found}
         else:

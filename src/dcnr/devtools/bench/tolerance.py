@@ -15,7 +15,7 @@ from pathlib import Path
 from statistics import fmean, variance
 from typing import Any
 
-from dcnr.cli.processes.recomputing import answers
+from dcnr.cli.processes.recomputing import run_child
 from dcnr.runtime.forks import FORK_SERVERS
 
 RECORD, PORTABLE, OLD, WIDER = "record", "portable", "SSE4.1", "a higher precision"
@@ -51,7 +51,7 @@ def measured(
 
         def run(name: str) -> list[dict[str, Any]]:
             chosen = {"networks": networks, "precisions": precisions, "folder": folder, "microbatches": rounds}
-            return list(answers(__name__, [name, json.dumps(chosen)], 1, name == PORTABLE, CLASSES.get(name)))
+            return list(run_child(__name__, [name, json.dumps(chosen)], 1, name == PORTABLE, CLASSES.get(name)))
 
         run(RECORD)
         return [line for name in classes for line in run(name)]

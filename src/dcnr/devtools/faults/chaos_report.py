@@ -10,7 +10,7 @@ from dcnr.devtools.faults.chaos_plan import Fault
 from dcnr.session.events import Finished, Placed, SessionEvent, StepDone
 
 if TYPE_CHECKING:
-    from dcnr.trust.recomputation import Verdict
+    from dcnr.trust.recomputation import RecomputationVerdict
 
 ON_ITS_WAY_S = 0.1
 """A step that is reported within this time after a fault was done before it; only the report was late."""
@@ -71,7 +71,7 @@ class Report:
     rows: list[Row] = field(default_factory=list)
     lost_steps: list[int] = field(default_factory=list)
     """Steps without a StepDone."""
-    verdicts: list[Verdict] = field(default_factory=list)
+    verdicts: list[RecomputationVerdict] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     """Other failures."""
     finished: bool = False

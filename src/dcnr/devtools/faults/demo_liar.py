@@ -32,7 +32,7 @@ from dcnr.trust.verdict import FAILED, PASSED
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
-    from dcnr.trust.recomputation import Verdict
+    from dcnr.trust.recomputation import RecomputationVerdict
 
 LIAR, TRUSTED = 0, 1
 KIND = "scaled"
@@ -135,7 +135,7 @@ def catch(steps: int, seed: int) -> bool:
     return case.finished and all(kept for _, kept, _ in promises)
 
 
-def _train(home: Path, steps: int, seed: int) -> tuple[Case, Verdict]:
+def _train(home: Path, steps: int, seed: int) -> tuple[Case, RecomputationVerdict]:
     from dcnr.cli.processes.recomputing import collect, recompute
     from dcnr.data.text import python_corpus
     from dcnr.model import templates

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
     from dcnr.model.network import Network
     from dcnr.runtime.supervisor import LocalNetwork
-    from dcnr.trust.recomputation import RecordedSteps, Verdict
+    from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps
 
 PROMPT = "    def __init__(self"
 """So little training is enough for a method's body to look like one, but not for a choice of its name."""
@@ -158,7 +158,7 @@ class Facts:
     text_early: str = ""
     text: str = ""
     recorded: RecordedSteps | None = None
-    verdict: Verdict | None = None
+    verdict: RecomputationVerdict | None = None
 
     @property
     def loss_fell(self) -> bool:

@@ -17,7 +17,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.trust.charter import Charter, Charters, id_of
-from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, Certificate
+from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
 
 _GOVERNOR = "a" * 64
 
@@ -57,7 +57,7 @@ def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
     """Objects of the store by which each of these PNodes has another trusted operator."""
     found = {}
     for number, (peer, operator) in enumerate(zip(peers, OPERATORS, strict=False), start=1):
-        certificate = Certificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
+        certificate = OperatorCertificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
         signed = sign(operator, CERTIFICATE, certificate.to_bytes())
         parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}
         found[certificate_key(number)] = json_bytes(parts)

@@ -16,7 +16,7 @@ from dcnr.errors import Refused, Unavailable, Unreachable
 from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH
-from dcnr.trust.responses import ANSWER, AnswerReceipt
+from dcnr.trust.responses import ANSWER, ResponseReceipt
 
 VOCABULARY: Final = 50
 _CLASS: Final = "simulated"
@@ -29,12 +29,12 @@ def drawn(model: str, text: Sequence[int], seed: int) -> int:
     return hashlib.sha256(repr((model, list(text), seed)).encode()).digest()[0] % VOCABULARY
 
 
-def receipt(process: Process, question: m.Ask, tokens: Sequence[int]) -> AnswerReceipt:
+def receipt(process: Process, question: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
     """What a PNode has to sign about its answer."""
-    return AnswerReceipt.of(question, process.peer, _CLASS, VOCABULARY, tokens)
+    return ResponseReceipt.of(question, process.peer, _CLASS, VOCABULARY, tokens)
 
 
-def signed(receipt: AnswerReceipt) -> m.Signed:
+def signed(receipt: ResponseReceipt) -> m.Signed:
     """By its PNode."""
     return sign(signer_of(receipt.peer), ANSWER, receipt.to_bytes())
 
@@ -125,7 +125,7 @@ class Servings:
 
     def draw_again(self, process: Process, effect: e.DrawAgain) -> None:
         """Compute another PNode's answer."""
-        answer = AnswerReceipt.from_bytes(effect.receipt)
+        answer = ResponseReceipt.from_bytes(effect.receipt)
         message = m.AnswerAudited(answer=answer.id, reason="this PNode does not have the model")
         if (one := process.servings.get(answer.serving)) is not None and one.ready:
             text, seed = (*answer.prompt, *answer.tokens), answer.sampling.seed

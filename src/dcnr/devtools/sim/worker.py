@@ -35,7 +35,7 @@ from dcnr.pnode.tasks import (
 )
 from dcnr.protocol.messages import Deviation
 from dcnr.session.recipe import Recipe, grad_scale
-from dcnr.trust.bounds import Measure
+from dcnr.trust.bounds import TensorMeasure
 from dcnr.trust.tolerance import SKETCH
 
 
@@ -368,6 +368,6 @@ def state_sha256(state: State) -> Sha256:
     return Sha256(hashlib.sha256(state.to_bytes()).hexdigest())
 
 
-def _measures(tensors: tuple[TensorRef, ...]) -> tuple[Measure, ...]:
+def _measures(tensors: tuple[TensorRef, ...]) -> tuple[TensorMeasure, ...]:
     """Digests have no size."""
-    return tuple(Measure(norm=1.0) for _ in tensors)
+    return tuple(TensorMeasure(norm=1.0) for _ in tensors)

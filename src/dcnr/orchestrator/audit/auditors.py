@@ -19,8 +19,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
-from dcnr.trust.ledger import Work
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.ledger import SettledWork
+from dcnr.trust.verdict import AuditorOutcome
 
 LATE_MOST = 2
 """So many audits that took too long are no accident: of different PNodes by one auditor, or of one PNode by different auditors."""
@@ -75,7 +75,7 @@ class Auditors:
         for peer in peers:
             self._ledger.suspect(peer)
 
-    def settle(self, works: Iterable[Work]) -> None:
+    def settle(self, works: Iterable[SettledWork]) -> None:
         """Remember what PNodes have done, and what audits of it have found."""
         self._ledger.settle(works)
 
@@ -186,11 +186,11 @@ class Auditors:
         others = {other for late, other in self._lately() if late == auditor}
         return audited in others or len(others) >= LATE_MOST
 
-    def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[Outcome]:
+    def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[AuditorOutcome]:
         """See :class:`~dcnr.orchestrator.audit.pipeline.recomputing.Recomputation`."""
 
-        def begin(then: Callable[[Outcome], None]) -> None:
-            def over(outcome: Outcome) -> None:
+        def begin(then: Callable[[AuditorOutcome], None]) -> None:
+            def over(outcome: AuditorOutcome) -> None:
                 del self._running[running.id]
                 if outcome.late:
                     until = Instant(self._effects.now + self._effects.limits.auditor_rest_s)

@@ -2,7 +2,7 @@
 
     community/evidence/<20 digits>           the ids of all evidence, in its order
     community/evidence/<id>/<id>.json        a signed description (:class:`dcnr.trust.evidence.Evidence`,
-                                             :class:`dcnr.trust.responses.WrongAnswer` or :class:`dcnr.trust.sums.WrongSum`)
+                                             :class:`dcnr.trust.responses.WrongResponse` or :class:`dcnr.trust.sums.WrongSum`)
     community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, rows, tensors
 
 An auditor stores the objects below its own session, from where they are copied.
@@ -31,9 +31,9 @@ from dcnr.session.record import Record
 from dcnr.trust.draws import Draw
 from dcnr.trust.evidence import PREFIX, Evidence, description_key, exhibit_key, seal
 from dcnr.trust.receipts import RECEIPT, Account
-from dcnr.trust.responses import WrongAnswer
+from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +69,7 @@ class Archive:
         self._copying: Counter[SessionId] = Counter()
         self._copied: dict[SessionId, set[str]] = {}
 
-    def keep(self, accusation: Accusation, outcomes: Sequence[Outcome]) -> Sha256:
+    def keep(self, accusation: Accusation, outcomes: Sequence[AuditorOutcome]) -> Sha256:
         """Store the evidence of a wrong result, and return its id; '' = what the PNode has signed proves nothing. ``outcomes``: one of
         the auditors may have stored the objects."""
         effects, state = self._effects, accusation.state
@@ -112,7 +112,7 @@ class Archive:
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, outcomes))
         return id
 
-    def keep_answer(self, evidence: WrongAnswer, session: SessionId, size_bytes: int) -> Sha256:
+    def keep_answer(self, evidence: WrongResponse, session: SessionId, size_bytes: int) -> Sha256:
         """Store the evidence of a wrong answer, and return its id. ``session``: has the weights, of ``size_bytes``."""
         if size_bytes > self._effects.limits.evidence_bytes:
             return self._keep_from(evidence, session, 0, lambda: None)
@@ -136,7 +136,7 @@ class Archive:
         return self._keep_from(evidence, session, size_bytes, copied)
 
     def _keep_from(
-        self, evidence: WrongAnswer | WrongSum, session: SessionId, size_bytes: int, copied: Callable[[], None]
+        self, evidence: WrongResponse | WrongSum, session: SessionId, size_bytes: int, copied: Callable[[], None]
     ) -> Sha256:
         effects = self._effects
         assert effects.signer is not None
@@ -153,7 +153,7 @@ class Archive:
         size_bytes: int,
         sources: Mapping[Sha256, str],
         sealed: bytes,
-        outcomes: Sequence[Outcome],
+        outcomes: Sequence[AuditorOutcome],
     ) -> None:
         effects, created = self._effects, False
         while not created:
@@ -179,13 +179,13 @@ class Archive:
         number = next((n for n, receipt in enumerate(signed) if is_signed(receipt, RECEIPT, self._effects.verify)), 0)
         return signed[1 : number + 1]
 
-    def discard(self, outcomes: Iterable[Outcome]) -> None:
+    def discard(self, outcomes: Iterable[AuditorOutcome]) -> None:
         """Delete what auditors have stored. Their last uploads may end a little later."""
         for outcome in outcomes:
             if outcome.audit:
                 self._effects.after(self._effects.limits.store_retry_s, partial(self._remove, outcome))
 
-    def _remove(self, outcome: Outcome) -> None:
+    def _remove(self, outcome: AuditorOutcome) -> None:
         """Some stores list new names late, so those that are known are deleted first."""
         if outcome.stored:
             keys = tuple(object_key(outcome.audit, sha256) for sha256 in outcome.stored)

@@ -13,9 +13,9 @@ from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 from dcnr.trust.receipts import Account
-from dcnr.trust.verdict import GONE, OBSTACLES, Outcome, contradicts
+from dcnr.trust.verdict import GONE, OBSTACLES, AuditorOutcome, contradicts
 
 TRAINING_FLOPS = 3
 """Forward and backward together, as a multiple of forward."""
@@ -46,7 +46,7 @@ class Findings:
     # --- what others get to know ----------------------------------------------------------------------------
 
     def accuse(
-        self, audit: Audit, peer: PeerId, step: int, receipts: Sequence[m.Signed], outcomes: Sequence[Outcome]
+        self, audit: Audit, peer: PeerId, step: int, receipts: Sequence[m.Signed], outcomes: Sequence[AuditorOutcome]
     ) -> None:
         """Store the evidence against a PNode. ``receipts``: its own of the interval."""
         interval, number = audit.interval, step - audit.interval.first
@@ -86,7 +86,7 @@ class Findings:
         peer: PeerId,
         result: str,
         auditors: Sequence[PeerId] = (),
-        outcomes: Sequence[Outcome] = (),
+        outcomes: Sequence[AuditorOutcome] = (),
     ) -> None:
         data = {
             "peer": peer,
@@ -102,12 +102,12 @@ class Findings:
 
     def work(
         self, interval: Interval, host: PeerId, peer: PeerId, result: str, auditors: tuple[PeerId, ...] = ()
-    ) -> Work:
+    ) -> SettledWork:
         """``peer`` has computed the part of ``host``. What it cannot show, or not in time, earns nothing."""
         shown = peer not in interval.not_shown and not self._auditors.hands_over_slowly(peer)
         vnodes = [v for v, spot in interval.state.placement.items() if spot.peer == host and shown]
         rows = self._context.record().recipe.batch_size * len(interval.steps)
-        return Work(
+        return SettledWork(
             peer=peer,
             session=self._context.id,
             instance=interval.instance,

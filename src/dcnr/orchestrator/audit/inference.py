@@ -23,8 +23,8 @@ from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import Served, Weights
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import MIN_TOKENS
-from dcnr.trust.ledger import Work
-from dcnr.trust.responses import AnswerReceipt, WrongAnswer, first_wrong
+from dcnr.trust.ledger import SettledWork
+from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 
 AUDITORS_MOST = 4
@@ -35,7 +35,7 @@ AUDITORS_MOST = 4
 class _Found:
     """What an auditor has drawn."""
 
-    receipt: AnswerReceipt
+    receipt: ResponseReceipt
     signed: m.Signed
 
 
@@ -53,7 +53,7 @@ class AnswerAudits:
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
         """A client has got this answer. Raises :class:`ProtocolError` if the PNode has not signed it."""
         effects, signed = self._effects, message.receipt
-        answer = AnswerReceipt.from_bytes(signed.body)
+        answer = ResponseReceipt.from_bytes(signed.body)
         answer.check(signed, effects.verify)
         if peer_of(signed.key) != answer.peer:  # Ids of the first release do not follow from the key.
             key, _ = await self._admissions.member(answer.peer)
@@ -81,7 +81,7 @@ class AnswerAudits:
         if peer in self._asked and self._asked[peer][0] == message.answer:
             self._asked[peer][1](message)
 
-    async def _audit(self, answer: AnswerReceipt, signed: m.Signed, served: Served) -> None:
+    async def _audit(self, answer: ResponseReceipt, signed: m.Signed, served: Served) -> None:
         nodes, is_trusted, found = self._effects.nodes, self._auditors.is_trusted, list[_Found]()
         asked, doubted = [answer.peer], False
         while not (
@@ -128,11 +128,11 @@ class AnswerAudits:
         self._effects.emit("answer_audited", None, data)
 
     def _accuse(
-        self, answer: AnswerReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: Weights
+        self, answer: ResponseReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: Weights
     ) -> Sha256:
         """Quarantine the PNode. Returns the id of the evidence."""
         states = weights.manifest.states
-        wrong = WrongAnswer(
+        wrong = WrongResponse(
             receipt=signed,
             auditors=others,
             definition=weights.definition,
@@ -143,7 +143,7 @@ class AnswerAudits:
         )
         size_bytes = sum(state.size_bytes for state in states.values())
         evidence = self._auditors.archive.keep_answer(wrong, weights.owner.id, size_bytes)
-        work = Work(
+        work = SettledWork(
             peer=answer.peer,
             session=SessionId(f"{SERVING}{answer.id[:32]}"),
             instance=Instance(0),
@@ -151,7 +151,7 @@ class AnswerAudits:
             last=1,
             flops=0,
             result=FAILED,
-            auditors=tuple(AnswerReceipt.from_bytes(other.body).peer for other in others),
+            auditors=tuple(ResponseReceipt.from_bytes(other.body).peer for other in others),
             evidence=evidence,
         )
         self._auditors.settle([work])
@@ -160,7 +160,7 @@ class AnswerAudits:
     # --- auditors -------------------------------------------------------------------------------------------
 
     async def _find(
-        self, answer: AnswerReceipt, served: Served, asked: Sequence[PeerId], *, disputed: bool
+        self, answer: ResponseReceipt, served: Served, asked: Sequence[PeerId], *, disputed: bool
     ) -> PeerId | None:
         """Wait for a PNode that has the model and computes no other audit. The first one is trusted. In a dispute it can be anybody, but of
         another operator than those before."""
@@ -201,13 +201,13 @@ class AnswerAudits:
 
         return Asked(ask)
 
-    def _read(self, answer: AnswerReceipt, auditor: PeerId, reply: m.AnswerAudited | None) -> _Found | None:
+    def _read(self, answer: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None) -> _Found | None:
         """``None`` = the auditor has not computed this answer."""
         if reply is None or not reply.receipt:
             return None
         signed = reply.receipt[0]
         try:
-            receipt = AnswerReceipt.from_bytes(signed.body)
+            receipt = ResponseReceipt.from_bytes(signed.body)
             receipt.check(signed, self._effects.verify)
         except ProtocolError:
             return None
@@ -216,7 +216,7 @@ class AnswerAudits:
         return _Found(receipt=receipt, signed=signed) if same and belongs else None
 
 
-def _has(node: Node, answer: AnswerReceipt) -> bool:
+def _has(node: Node, answer: ResponseReceipt) -> bool:
     """Whether it has the model, and draws the same tokens."""
     return any(
         (state.serving, state.serving_class, state.state) == (answer.serving, answer.serving_class, "ready")

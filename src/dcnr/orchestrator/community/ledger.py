@@ -1,6 +1,6 @@
 """The ledger of a community in the store, to which all orchestrators append::
 
-    community/ledger/<n>                     a signed entry (:class:`dcnr.trust.ledger.Entry`)
+    community/ledger/<n>                     a signed entry (:class:`dcnr.trust.ledger.LedgerEntry`)
 
 Numbers have 20 digits and begin with 1. An entry whose number is a multiple of ``ledger_state_every`` contains the complete ledger
 before it. Entries are deleted when there are two such states after them.
@@ -21,7 +21,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.series import Series
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_from_json, signed_to_json
-from dcnr.trust.ledger import SETTLED_ENTRIES, Entry, Ledger, Record, Work
+from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
 from dcnr.trust.verdict import FAILED
 
 LEDGER = "ledger entry"
@@ -35,12 +35,12 @@ def entry_key(number: int) -> str:
     return f"{_PREFIX}{number:020d}"
 
 
-def seal(entry: Entry, signer: Signer) -> bytes:
+def seal(entry: LedgerEntry, signer: Signer) -> bytes:
     """The entry as it is stored."""
     return json_bytes(signed_to_json(sign(signer, LEDGER, entry.to_bytes())))
 
 
-def open_entry(data: bytes, community: Community) -> Entry:
+def open_entry(data: bytes, community: Community) -> LedgerEntry:
     """Raises :class:`ProtocolError` if it is not an entry by an orchestrator of this community.
 
     What an orchestrator has written also counts when a later charter does not name it any more.
@@ -53,7 +53,7 @@ def open_entry(data: bytes, community: Community) -> Entry:
         raise ProtocolError(f"{peer_of(signed.key)} is no orchestrator of the community")
     if not is_signed(signed, LEDGER, community.verify):
         raise ProtocolError(f"the signature of orchestrator {peer_of(signed.key)} is wrong")
-    entry = Entry.from_bytes(signed.body)
+    entry = LedgerEntry.from_bytes(signed.body)
     if entry.community != community.id:
         raise ProtocolError(f"the entry belongs to another community, {entry.community[:12]}")
     return entry
@@ -83,23 +83,23 @@ class StoredLedger(Ledger):
         self._busy = False
         """Whether a round is in progress: the store may answer late."""
         self._written_at: Instant | None = None
-        self._waiting: list[Work] = []
+        self._waiting: list[SettledWork] = []
         """What was settled here and is not in the store yet. It stays short: steps are settled only when the store accepts their
         receipts."""
-        self._newest: tuple[int, tuple[Work, ...]] = 0, ()
+        self._newest: tuple[int, tuple[SettledWork, ...]] = 0, ()
         """The newest entry of this orchestrator."""
         self._reported: dict[PeerId, str] = {}
         """PNodes in quarantine, with the reasons."""
         self.stored: dict[int, bytes] = {}
         """The entries as they are stored, from the newest complete state on."""
 
-    def settle(self, works: Iterable[Work]) -> None:
+    def settle(self, works: Iterable[SettledWork]) -> None:
         """Write down what was settled, soon and together with other work. Until then, only failures count here."""
         self._waiting += works
         if any(work.result == FAILED for work in self._waiting):
             self._report_changes()
 
-    def record(self, peer: PeerId) -> Record:
+    def record(self, peer: PeerId) -> PNodeRecord:
         """Failures count before they are in the store."""
         record = super().record(peer)
         for work in self._waiting:
@@ -189,7 +189,7 @@ class StoredLedger(Ledger):
         number, works = self._series.known + 1, tuple(self._waiting[:_WORKS_MOST])
         state_every = self._effects.limits.ledger_state_every
         complete = number % state_every == 0
-        entry = Entry(
+        entry = LedgerEntry(
             community=self._community.id,
             number=number,
             unix_s=int(self._effects.unix_s()),

@@ -23,7 +23,7 @@ from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_in
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.series import Series
 from dcnr.protocol import messages as m
-from dcnr.trust.operators import CERTIFICATE, Certificate, Certificates, check_operator, read_certificate
+from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
 
 
 def certificate_key(number: int) -> str:
@@ -73,7 +73,7 @@ class Operators:
         if self._certificates.add(signed.key.hex(), certificate):
             self._next_end_unix_s = 0.0
 
-    def _opened(self, signed: m.Signed) -> Certificate:
+    def _opened(self, signed: m.Signed) -> OperatorCertificate:
         """Raises :class:`ProtocolError` and :class:`Refused`."""
         certificate = read_certificate(signed.body)
         if certificate.community != self._community.id:

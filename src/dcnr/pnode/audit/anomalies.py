@@ -8,7 +8,7 @@ from dcnr.machine import Send
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
-from dcnr.trust.bounds import Bounds, Measure
+from dcnr.trust.bounds import Bounds, TensorMeasure
 from dcnr.trust.receipts import Way
 
 KEPT_MOST = 4
@@ -22,7 +22,7 @@ class Watch:
         self._host = host
         self._ways = ways
         self._microbatches = microbatches
-        self._measures: dict[tuple[Way, int], list[Measure]] = {}
+        self._measures: dict[tuple[Way, int], list[TensorMeasure]] = {}
         """Of steps with microbatches that have not arrived."""
         self._bounds: dict[Way, Bounds] = {}
         self._kept: dict[int, dict[Way, Bounds]] = {}
@@ -39,7 +39,7 @@ class Watch:
         """Those of the edges that are watched."""
         return tuple(way for edge in edges if (way := (edge, direction)) in self._ways)
 
-    def measured(self, step: int, ways: Sequence[Way], measures: Sequence[Measure]) -> None:
+    def measured(self, step: int, ways: Sequence[Way], measures: Sequence[TensorMeasure]) -> None:
         """What has arrived for a microbatch."""
         for way, measure in zip(ways, measures, strict=True):
             found = self._measures.setdefault((way, step), [])

@@ -9,7 +9,7 @@ from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.machine import Retain, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment, Sign
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, StoredState, Way
+from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, StoredStateClaim, Way
 
 
 class Receipts:
@@ -103,7 +103,7 @@ class Receipts:
         if self._sign is None:
             return ()
         host = self._host
-        state = StoredState(session=host.session, instance=host.instance, step=step, vnode=vnode, sha256=sha256)
+        state = StoredStateClaim(session=host.session, instance=host.instance, step=step, vnode=vnode, sha256=sha256)
         return (self._sign(STORED, state.to_bytes()),)
 
     def settled(self, step: int) -> None:

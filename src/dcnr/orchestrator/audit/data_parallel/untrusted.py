@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
 from dcnr.orchestrator.steps.commits import RestorePoint
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Strangers:
         """Those that may have taken part in steps of a previous owner; ``None`` = this one has not begun a step."""
         self._all_until = 0
         """Up to this step, every sum is audited."""
-        self._credit: dict[PeerId, Work] = {}
+        self._credit: dict[PeerId, SettledWork] = {}
         """What is not settled yet."""
         self._settled_at = owner.effects.now
         self._doubts: dict[PeerId, list[Instant]] = {}
@@ -111,10 +111,12 @@ class Strangers:
         if works:
             self.auditors.settle(works.values())
 
-    def _work(self, peer: PeerId, step: int, microbatches: int, result: str) -> Work:
+    def _work(self, peer: PeerId, step: int, microbatches: int, result: str) -> SettledWork:
         owner, flops = self._owner, microbatches * self._flops
         instance = Instance(owner.state.instance)
-        return Work(peer=peer, session=owner.id, instance=instance, first=step, last=step, flops=flops, result=result)
+        return SettledWork(
+            peer=peer, session=owner.id, instance=instance, first=step, last=step, flops=flops, result=result
+        )
 
     def _first(self, peer: PeerId) -> int:
         """The first step in which it may have lied unnoticed; 0 = there is none."""

@@ -12,7 +12,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
 from dcnr.trust.receipts import Account, Way
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +116,7 @@ class Audit:
     took_s: float
     """How long the session has needed for these steps, by the clock of its owner. The audited PNode cannot shorten it."""
     draws: Sequence[Draw]
-    outcomes: list[Outcome] = field(default_factory=list)
+    outcomes: list[AuditorOutcome] = field(default_factory=list)
     across: Mapping[Way, Receiver] | None = None
     """The receivers of what the host has sent, if no PNode of its numeric class can audit it."""
     obstacle: str = ""

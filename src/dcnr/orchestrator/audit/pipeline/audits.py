@@ -21,9 +21,9 @@ from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
-from dcnr.trust.ledger import Work
+from dcnr.trust.ledger import SettledWork
 from dcnr.trust.receipts import Account, ways
-from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, answers, is_withheld
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_withheld, last_receipts
 
 
 class Audits:
@@ -276,7 +276,7 @@ class Audits:
             else:
                 interval.obstacles[peer] = audit.obstacle
         self._findings.report(interval, peer, result, auditors, outcomes)
-        interval.answers += answers(outcomes)
+        interval.answers += last_receipts(outcomes)
         interval.results[peer] = result, auditors
         if result == FAILED:
             names = " and ".join(auditor[:12] for auditor in auditors)
@@ -307,7 +307,7 @@ class Audits:
         self._session.settled()
         self._audit_next()
 
-    def _works(self, interval: Interval, signed: IntervalReceipts) -> list[Work]:
+    def _works(self, interval: Interval, signed: IntervalReceipts) -> list[SettledWork]:
         """What each host, and each twin that agreed with it, has done."""
         twins = {
             peer: auditors[0]

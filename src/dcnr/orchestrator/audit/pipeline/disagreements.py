@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.trust.intervals import contradictions, first_difference
 from dcnr.trust.receipts import Account, ways
-from dcnr.trust.verdict import FAILED, WITHHELD, Outcome, answers
+from dcnr.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
 
 RETURNS = PeerId("")
 """The session returns to a state before the step, or it has ended."""
@@ -70,10 +70,10 @@ class Disagreements:
         """``None`` = not yet. ``is_last``: whoever has not signed the step yet withholds its receipt."""
         interval = self._intervals.up_to(step)
         ours = self._signed(interval, host, host)
-        if not isinstance(ours, Outcome):
+        if not isinstance(ours, AuditorOutcome):
             return ours
         theirs = self._signed(interval, twin, host)
-        if not isinstance(theirs, Outcome):
+        if not isinstance(theirs, AuditorOutcome):
             return theirs
         one, other = ours.accounts[-1], theirs.accounts[-1]
         if one.received != other.received:
@@ -82,7 +82,7 @@ class Disagreements:
             return self._part(interval, host, twin, "the states from before are not known any more")
         return await self._compute_again(interval, ours, theirs)
 
-    async def _compute_again(self, interval: Interval, ours: Outcome, theirs: Outcome) -> PeerId:
+    async def _compute_again(self, interval: Interval, ours: AuditorOutcome, theirs: AuditorOutcome) -> PeerId:
         """Other PNodes compute the step that a host and its twin have computed from the same tensors."""
         auditors, host, twin, placement = self._auditors, ours.auditor, theirs.auditor, self._placement
         self._context.peer_snapshots.admit(host)
@@ -95,7 +95,7 @@ class Disagreements:
             return placement != self._placement
 
         wrong, by = await self._verdicts.of_twins(audit, ours, theirs, is_pointless)
-        auditors.draws.over(signed, answers(audit.outcomes))
+        auditors.draws.over(signed, last_receipts(audit.outcomes))
         found = [ours, theirs, *audit.outcomes]
         others = tuple(outcome.auditor for outcome in found if outcome.accounts and outcome.auditor != wrong)
         if wrong and any(map(auditors.is_trusted, others)):  # Otherwise the others may lie together.
@@ -131,7 +131,7 @@ class Disagreements:
             outcomes = []
             for peer in here:
                 outcome = self._signed(interval, peer, sender)
-                if not isinstance(outcome, Outcome):
+                if not isinstance(outcome, AuditorOutcome):
                     return outcome
                 outcomes.append(outcome)
             if len(outcomes) == 2 and (first := _first_difference(*outcomes)):
@@ -150,7 +150,7 @@ class Disagreements:
         self._session.wrong(Wrong(instance=state.instance, step=step, base=interval.base, reason=reason))
         return RETURNS
 
-    def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> Outcome | PeerId:
+    def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> AuditorOutcome | PeerId:
         """What a host or its twin has signed. If it is invalid, the session continues without the PNode: see :meth:`decide`."""
         state, signed = interval.state, self._intervals.receipts_of(interval, (peer,))
         spots = {spot.peer: spot for spot in (*state.placement.values(), *state.twins.values())}
@@ -161,7 +161,7 @@ class Disagreements:
             self._effects.emit("receipt_refused", self._context.id, {"peer": peer, "reason": str(error)})
             self._auditors.settle([self._findings.work(interval, host, peer, WITHHELD)])
             return self._dismiss(interval, peer, host, "has given an invalid receipt")
-        return Outcome(auditor=peer, accounts=tuple(accounts), receipts=tuple(signed.receipts[peer]))
+        return AuditorOutcome(auditor=peer, accounts=tuple(accounts), receipts=tuple(signed.receipts[peer]))
 
     def _dismiss(self, interval: Interval, wrong: PeerId, host: PeerId, what: str) -> PeerId:
         """Continue without a PNode. Others have only used its results if it is the host."""
@@ -182,7 +182,7 @@ class Disagreements:
         return RETURNS
 
 
-def _first_difference(one: Outcome, other: Outcome) -> int:
+def _first_difference(one: AuditorOutcome, other: AuditorOutcome) -> int:
     """The first step that a host and its twin have computed from the same tensors with different results; 0 = there is none."""
     step = first_difference(one.accounts, other.accounts)
     number = step - one.accounts[0].step

@@ -18,7 +18,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import RECEIPT, Account
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 
 WINDOW = 2
 """Microbatches that are open at the auditor: one is computed while the tensors of the next one are read."""
@@ -34,7 +34,7 @@ class Recomputation:
         audit: Audit,
         auditor: PeerId,
         opens: Opens,
-        then: Callable[[Outcome], None],
+        then: Callable[[AuditorOutcome], None],
         doubted: int = 0,
     ) -> None:
         """``doubted``: the step that others have computed with another result; 0 = none. What enters it is stored as evidence."""
@@ -61,7 +61,7 @@ class Recomputation:
         """What the auditor has stored, with its bytes."""
         self._waits_for: set[Sha256] = set()
         """What it is still storing when it has finished."""
-        self._outcome: Outcome | None = None
+        self._outcome: AuditorOutcome | None = None
         self._began_at = self._heard_at = effects.awake
         effects.send(auditor, self._ticket())
         self._watch()
@@ -98,12 +98,12 @@ class Recomputation:
         most_s = limits.audit_silence_s + limits.audit_slowness * self._audit.took_s
         silence_s, used_s = now - self._heard_at, now - self._began_at
         if silence_s >= limits.audit_silence_s:
-            self._end(Outcome(auditor=self.auditor, reason="the auditor does not answer", late=True))
+            self._end(AuditorOutcome(auditor=self.auditor, reason="the auditor does not answer", late=True))
         elif used_s >= most_s:
             reason = (
                 f"the auditor was not ready after {used_s:.0f} s, and the session had needed {self._audit.took_s:.0f} s"
             )
-            self._end(Outcome(auditor=self.auditor, reason=reason, late=True))
+            self._end(AuditorOutcome(auditor=self.auditor, reason=reason, late=True))
         else:
             self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._watch)
 
@@ -114,9 +114,9 @@ class Recomputation:
 
     def lost(self, reason: str) -> None:
         """The auditor is gone, or the result is not wanted any more."""
-        self._end(Outcome(auditor=self.auditor, reason=reason))
+        self._end(AuditorOutcome(auditor=self.auditor, reason=reason))
 
-    def _end(self, outcome: Outcome) -> None:
+    def _end(self, outcome: AuditorOutcome) -> None:
         if self._over:
             return
         outcome = self._outcome or outcome
@@ -159,7 +159,7 @@ class Recomputation:
                 )
             case m.TaskFailed(cause=cause, reason=reason):
                 withheld, gone = cause == "inputs", cause == "state"
-                self._end(Outcome(auditor=self.auditor, reason=reason, withheld=withheld, gone=gone))
+                self._end(AuditorOutcome(auditor=self.auditor, reason=reason, withheld=withheld, gone=gone))
             case m.Receipt(receipt=receipt):
                 self._receipt(receipt)
             case m.Stored(sha256=sha256, size_bytes=size_bytes) if self._storing:
@@ -237,10 +237,10 @@ class Recomputation:
         """The auditor has signed everything."""
         self._finish(self._result())
 
-    def _result(self) -> Outcome:
-        return Outcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
+    def _result(self) -> AuditorOutcome:
+        return AuditorOutcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
 
-    def _finish(self, outcome: Outcome) -> None:
+    def _finish(self, outcome: AuditorOutcome) -> None:
         """Report it when the evidence is stored."""
         self._outcome = outcome
         account = self._accounts[-1]

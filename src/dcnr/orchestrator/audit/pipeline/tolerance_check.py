@@ -17,7 +17,7 @@ from dcnr.orchestrator.pipeline.microbatches import Opens
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import Way
 from dcnr.trust.tolerance import SKETCH
-from dcnr.trust.verdict import Outcome
+from dcnr.trust.verdict import AuditorOutcome
 
 
 class Comparison(Recomputation):
@@ -30,7 +30,7 @@ class Comparison(Recomputation):
         audit: Audit,
         auditor: PeerId,
         opens: Opens,
-        then: Callable[[Outcome], None],
+        then: Callable[[AuditorOutcome], None],
         doubted: int = 0,
     ) -> None:
         assert audit.across is not None

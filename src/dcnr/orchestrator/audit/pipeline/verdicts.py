@@ -19,7 +19,7 @@ from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import Account, Way
 from dcnr.trust.tolerance import tolerance
-from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, Outcome, verdict
+from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, AuditorOutcome, verdict
 
 AUDITORS_MOST = 4
 """After so many auditors that all disagree, an audit ends without a result."""
@@ -86,7 +86,7 @@ class Verdicts:
         return result
 
     async def of_twins(
-        self, audit: Audit, host: Outcome, twin: Outcome, is_pointless: Callable[[], bool]
+        self, audit: Audit, host: AuditorOutcome, twin: AuditorOutcome, is_pointless: Callable[[], bool]
     ) -> tuple[PeerId, PeerId]:
         """A host and its twin have computed a step with different results: other PNodes compute it, until one agrees with either of the
         two. Returns the PNode that is wrong and the one that has found it, or two empty ids if nobody could decide.
