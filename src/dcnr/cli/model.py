@@ -10,7 +10,8 @@ import typer
 
 from dcnr.cli import export, hub, release
 from dcnr.cli.connection import open_client
-from dcnr.cli.options import BatchOption, JsonOption, MicrobatchesOption, MomentumOption, NetworkOption, OptimizerOption
+from dcnr.cli.flags import training_flags
+from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, read_network
 from dcnr.cli.show.figures import as_json, print_figures
 from dcnr.cli.show.output import command, print_fields, print_json, print_table, say
@@ -169,11 +170,10 @@ def show(
 
 
 @app.command("analyze")
+@training_flags("batch_size", "microbatches")
 @command
 def analyze(
     file: Annotated[Path, typer.Argument(help="A model file (YAML).")],
-    batch_size: BatchOption = 8,
-    microbatches: MicrobatchesOption = 4,
     window: Annotated[
         int,
         typer.Option(
@@ -187,6 +187,7 @@ def analyze(
         bool, typer.Option("--rewrites", help="Analyse the model as a session computes it, after rewrites.")
     ] = False,
     json: JsonOption = False,
+    **options: Any,
 ) -> None:
     """Show the size and cost of a model file, offline.
 
@@ -196,12 +197,7 @@ def analyze(
     from dcnr.model.statistics import figures
     from dcnr.session.recipe import Recipe
 
-    recipe = Recipe(
-        steps=1,
-        batch_size=batch_size,
-        microbatches=microbatches,
-        optimizer=make_optimizer(optimizer, momentum=momentum),
-    )
+    recipe = Recipe(steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options)
     network = read_network(file)
     if rewrites:
         network = rewritten(network, TRAINING)

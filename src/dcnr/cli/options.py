@@ -27,54 +27,9 @@ YesOption = Annotated[
 
 # --- of a recipe ---------------------------------------------------------------------------------------------
 
-BatchOption = Annotated[int, typer.Option("--batch-size", min=1, help="Rows per step.")]
-MicrobatchesOption = Annotated[
-    int,
-    typer.Option(
-        "--microbatches", min=1, help="Equal parts of a batch, which keep all PNodes busy; must divide the batch size."
-    ),
-]
 OptimizerOption = Annotated[str, typer.Option("--optimizer", help="adamw, adam, sgd or muon.")]
 MomentumOption = Annotated[
     float | None, typer.Option("--momentum", help="Momentum of sgd and muon. Default: 0.95 for muon, 0 for sgd.")
-]
-ExactOption = Annotated[
-    str,
-    typer.Option(
-        "--exact",
-        help="Which PNodes compute: best (of one numeric class if they suffice) or portable (only those that were started with "
-        "--portable).",
-    ),
-]
-WeightGradientsOption = Annotated[
-    str,
-    typer.Option(
-        "--weight-gradients",
-        help="When gradients of weights are computed: step (while a PNode would wait) or microbatch (less memory).",
-    ),
-]
-GradientBitsOption = Annotated[
-    int,
-    typer.Option(
-        "--gradient-bits",
-        help="8 or 16: PNodes share each batch instead of the model, with gradients of so many bits.",
-    ),
-]
-DelayOption = Annotated[
-    int,
-    typer.Option(
-        "--delay",
-        help="1: with --gradient-bits, begin a step while the gradients of the previous one travel. Faster on slow lines, at a higher loss.",
-    ),
-]
-RedundancyOption = Annotated[
-    int,
-    typer.Option(
-        "--redundancy",
-        min=1,
-        max=2,
-        help="PNodes that compute each pipeline stage; with 2, their results must be equal. Only in a community.",
-    ),
 ]
 
 # --- of data -------------------------------------------------------------------------------------------------

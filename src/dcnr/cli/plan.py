@@ -9,17 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.options import (
-    BatchOption,
-    ExactOption,
-    JsonOption,
-    MicrobatchesOption,
-    MomentumOption,
-    NetworkOption,
-    OptimizerOption,
-    RedundancyOption,
-    WeightGradientsOption,
-)
+from dcnr.cli.flags import training_flags
+from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, parse_size, read_network
 from dcnr.cli.show.output import Verbose, command, duration, number, print_fields, print_json, print_table, say, size
 from dcnr.errors import NoCapacity, UsageError
@@ -133,6 +124,7 @@ def placement_problem(written: Network, run: Network, recipe: Recipe, candidates
     )
 
 
+@training_flags("batch_size", "microbatches", "weight_gradients", "exact", "redundancy")
 @command
 def plan(
     model: Annotated[str, typer.Argument(metavar="MODEL", help="A model file, or a model's name or id.")],
@@ -145,15 +137,11 @@ def plan(
             "of the running network.",
         ),
     ] = None,
-    batch_size: BatchOption = 8,
-    microbatches: MicrobatchesOption = 4,
     optimizer: OptimizerOption = "adamw",
     momentum: MomentumOption = None,
-    weight_gradients: WeightGradientsOption = "step",
-    exact: ExactOption = "best",
-    redundancy: RedundancyOption = 1,
     network: NetworkOption = None,
     json: JsonOption = False,
+    **options: Any,
 ) -> None:
     """Show on which PNodes a model would be placed.
 
@@ -167,14 +155,8 @@ def plan(
     from dcnr.orchestrator.placement.search import solve
     from dcnr.session.recipe import Recipe
 
-    recipe = Recipe(
-        steps=1,
-        batch_size=batch_size,
-        microbatches=microbatches,
-        optimizer=make_optimizer(optimizer, momentum=momentum),
-        weight_gradients=weight_gradients,
-        exact=exact,
-    )
+    redundancy = options.pop("redundancy")
+    recipe = Recipe(steps=1, optimizer=make_optimizer(optimizer, momentum=momentum), **options)
     from_file = Path(model).is_file()
     written = read_network(Path(model)) if from_file else None
     candidates = None if pnodes is None else read_pnodes(pnodes)
@@ -213,7 +195,7 @@ def plan(
         {
             "model": f"{run.definition.name}, {run.id[:12]}",
             "step": f"{found['step_s'] * 1e3:.1f} ms predicted, {number(found[f'{unit}_per_s'])} {unit}/s",
-            "bubble": f"{found['bubble']:.0%} of the slowest PNode's time, with {microbatches} microbatches",
+            "bubble": f"{found['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
             "window": f"{answer.window} microbatch{'es' * (answer.window > 1)} open",
             "side by side": _advice(many, found, recipe),
             **({"caution": CAUTION} if found["underestimated"] else {}),

@@ -2,38 +2,32 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.flags import TRAINING, headings, training_flags
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import (
-    BatchOption,
     ClassesOption,
     DataFromOption,
-    DelayOption,
-    ExactOption,
-    GradientBitsOption,
     JsonOption,
     LogDirOption,
-    MicrobatchesOption,
     MomentumOption,
     NetworkOption,
     OptimizerOption,
-    RedundancyOption,
     SkipOption,
-    WeightGradientsOption,
     YesOption,
 )
 from dcnr.cli.parsing import make_optimizer, parse_columns, parse_names, read_model
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import NotInThisVersion, UsageError
-
-if TYPE_CHECKING:
-    from dcnr.session.recipe import Recipe
+from dcnr.session.options import DATA, EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM
+from dcnr.session.recipe import Optimizer, Recipe, Schedule
 
 BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
 """Supported values of options that are reserved for later versions. An option that is not given is always valid."""
@@ -71,6 +65,17 @@ def refuse_idle(recipe: Recipe, steps: int | None, batches: int | None) -> None:
         )
 
 
+@headings(
+    {
+        DATA: "data column classes skip_unreadable data_from",
+        LENGTH: "",
+        OPTIMIZER: "lr schedule warmup min_lr optimizer weight_decay betas eps momentum",
+        MODEL: "",
+        EVALUATION: "",
+        PARALLELISM: "",
+    }
+)
+@training_flags(*TRAINING)
 @command
 def train(
     model: Annotated[
@@ -88,17 +93,6 @@ def train(
             help="Files (a path, folder, glob, http(s):// or s3://), or the name or handle of a dataset.",
         ),
     ],
-    steps: Annotated[int | None, typer.Option(min=1, help="Number of optimizer updates.")] = None,
-    epochs: Annotated[
-        int | None, typer.Option(min=1, help="How often to read all rows of the training data, in place of --steps.")
-    ] = None,
-    name: Annotated[str, typer.Option(help="A name for the session, accepted wherever its id is.")] = "",
-    tokenizer: Annotated[
-        str | None,
-        typer.Option(help="For text files: bpe:N, bytes or a tokenizer file. [default: bpe of the model's vocabulary]"),
-    ] = None,
-    batch_size: BatchOption = 8,
-    microbatches: MicrobatchesOption = 4,
     mode: Annotated[
         str,
         typer.Option(
@@ -106,8 +100,6 @@ def train(
             help="exact, the only mode of this version: lost steps are computed again, so failures change no weight.",
         ),
     ] = "exact",
-    exact: ExactOption = "best",
-    delay: DelayOption = 0,
     replicas: Annotated[
         int,
         typer.Option(
@@ -115,7 +107,7 @@ def train(
         ),
     ] = 1,
     optimizer: OptimizerOption = "adamw",
-    lr: Annotated[float, typer.Option(help="Peak learning rate.")] = 3e-4,
+    lr: Annotated[float, typer.Option(help="Peak learning rate.")] = Optimizer().lr,
     betas: Annotated[
         str | None,
         typer.Option(metavar="B1,B2", help="Decay rates of adamw, adam and muon. [default: 0.9,0.999]"),
@@ -128,55 +120,11 @@ def train(
         typer.Option(
             help="Learning rate after the warm-up: cosine, linear, wsd (decays in the last fifth of the steps) or constant."
         ),
-    ] = "cosine",
-    warmup: Annotated[int, typer.Option(min=0, help="Steps of linear warm-up, at most --steps.")] = 0,
+    ] = Schedule().kind,
+    warmup: Annotated[int, typer.Option(min=0, help="Steps of linear warm-up, at most --steps.")] = Schedule().warmup,
     min_lr: Annotated[
         float, typer.Option(help="Learning rate after the last step; not with --schedule constant.")
-    ] = 0.0,
-    clip_norm: Annotated[float, typer.Option(help="Clip the gradient to this norm; 0 disables clipping.")] = 1.0,
-    clip_scope: Annotated[
-        str,
-        typer.Option(
-            help="What --clip-norm limits: the gradient of the complete model (network), or that of each VNode (vnode)."
-        ),
-    ] = "network",
-    weight_gradients: WeightGradientsOption = "step",
-    gradient_bits: GradientBitsOption = 0,
-    redundancy: RedundancyOption = 1,
-    precision: Annotated[
-        str,
-        typer.Option(help="float32, float64 or bf16. Default: the precision in the model file."),
-    ] = "",
-    eval_every: Annotated[
-        int,
-        typer.Option(
-            min=0, help="Evaluate the first checkpoint at or after every N steps (see --checkpoint-every); 0 = never."
-        ),
-    ] = 0,
-    eval_batches: Annotated[int | None, typer.Option(min=1, help="Batches per evaluation. [default: 4]")] = None,
-    eval_top_k: Annotated[
-        int | None,
-        typer.Option(
-            min=1,
-            metavar="K",
-            help="Evaluations also count targets among the K highest scores. Default: 5 for more than 10 classes, not for text.",
-        ),
-    ] = None,
-    checkpoint_every: Annotated[
-        int,
-        typer.Option(
-            min=0, help="Largest number of steps between checkpoints, if the store keeps up; 0 = only the last step."
-        ),
-    ] = 20,
-    init_from: Annotated[
-        str,
-        typer.Option(
-            metavar="RELEASE|SESSION[@STEP]",
-            help="Start with the weights of a release or of another session's checkpoint, and a new optimizer state. New files get its "
-            "tokenizer and class numbers.",
-        ),
-    ] = "",
-    seed: Annotated[int, typer.Option(help="Seed of initial weights, dropout and the order of rows.")] = 0,
+    ] = Schedule().min_lr,
     column: Annotated[
         list[str] | None,
         typer.Option(
@@ -194,6 +142,7 @@ def train(
     detach: Annotated[bool, typer.Option("--detach", help="Print the session's id and leave it running.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
+    **options: Any,
 ) -> None:
     """Train a model and show the progress. Ctrl-C detaches; the session continues."""
     from dcnr.cli.show.display import follow_or_detach
@@ -201,10 +150,10 @@ def train(
     from dcnr.client.ports import Reading
     from dcnr.model.node_type import PRECISIONS
     from dcnr.roles.client import check_reading
-    from dcnr.session.recipe import Recipe, Schedule
     from dcnr.session.record import check_name
 
-    for option, value in {"--mode": mode, "--exact": exact, "--replicas": replicas}.items():
+    steps, precision, batches = options["steps"], options["precision"], options["eval_batches"]
+    for option, value in {"--mode": mode, "--exact": options["exact"], "--replicas": replicas}.items():
         refuse_unbuilt(option, value)
     if precision and precision not in PRECISIONS:
         raise UsageError(f"--precision must be one of {', '.join(PRECISIONS)}, found {precision!r}")
@@ -214,36 +163,21 @@ def train(
             "Run `dcnr session follow ID --log-dir DIR` later: it writes all steps"
         )
     columns = parse_columns(column or ())
-    if (steps is None) == (epochs is None):
+    if (steps is None) == (options["epochs"] is None):
         raise UsageError("give --steps N or --epochs N" + ("" if steps is None else ", not both"))
-    choices: dict[str, Any] = {
-        "steps": steps,
-        "batch_size": batch_size,
-        "microbatches": microbatches,
+    options = {name: value for name, value in options.items() if value is not None} | {
         "optimizer": make_optimizer(
             optimizer, lr=lr, betas=betas, eps=eps, weight_decay=weight_decay, momentum=momentum
         ),
         "schedule": Schedule(kind=schedule, warmup=warmup, min_lr=min_lr),
-        "clip_norm": clip_norm,
-        "clip_scope": clip_scope,
-        "weight_gradients": weight_gradients,
-        "gradient_bits": gradient_bits,
-        "delay": delay,
-        "redundancy": redundancy,
-        "exact": exact,
-        "checkpoint_every": checkpoint_every,
-        "eval_every": eval_every,
-        "eval_batches": 4 if eval_batches is None else eval_batches,
-        "eval_top_k": eval_top_k or 0,
-        "seed": seed,
     }
     # Report mistakes in options and files before a missing network.
-    refuse_idle(Recipe(**{**choices, "steps": steps or 1}), steps, eval_batches)
-    check_name(name)
+    refuse_idle(TrainOptions(model, data, **options).recipe(), steps, batches)
+    check_name(options["name"])
     written = read_model(model)
     from_files = is_files(data)
     if from_files:
-        check_reading([data], Reading(tokenizer=tokenizer or "bytes", classes=parse_names(classes)))
+        check_reading([data], Reading(tokenizer=options.get("tokenizer") or "bytes", classes=parse_names(classes)))
     if log_dir is not None:  # After all other checks, because this creates the folder.
         from dcnr.cli.show.log_dir import prepare
 
@@ -255,12 +189,7 @@ def train(
             run = net.train(
                 written,
                 data,
-                **choices,
-                epochs=epochs,
-                name=name,
-                tokenizer=tokenizer,
-                precision=precision,
-                init_from=init_from,
+                **options,
                 columns=columns,
                 skip_unreadable=skip_unreadable,
                 classes=parse_names(classes),

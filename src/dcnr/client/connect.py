@@ -3,47 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from dcnr.client import numbering
-from dcnr.client.fitting import Fitting, is_files, prepare, upload
-from dcnr.client.ports import DataSource, Progress, Reading, Understood
+from dcnr.client.fitting import Fitting, as_names, is_files, prepare, upload
+from dcnr.client.ports import DataSource, Model, Progress, Reading, Understood
 from dcnr.client.releases import ReleaseRequests
 from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import InvalidNetwork, NoCapacity, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
+from dcnr.runtime.keywords import method_of
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Manifest
 from dcnr.session.fit import context_of
-from dcnr.session.recipe import Optimizer, Recipe, Schedule
+from dcnr.session.recipe import Recipe
 from dcnr.session.record import check_name
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs
 
-logger = logging.getLogger(__name__)
-
-
-class HasDefinition(Protocol):
-    """A :class:`dcnr.Graph`."""
-
-    def definition(self) -> Definition: ...
-
-
 TOKENIZER = "bpe:4096"
 """How text is tokenized by default."""
-Model = HasDefinition | Definition | str | Path
-"""A graph, a definition, a model file, or the name or id of a registered model."""
 
 
 class AsyncClient(ReleaseRequests):
@@ -148,10 +138,10 @@ class AsyncClient(ReleaseRequests):
             split=split,
             invalid_utf8=invalid_utf8,
             dtypes=dtypes or {},
-            classes=_names(classes),
+            classes=as_names(classes),
             missing=missing,
-            only=_names(only),
-            without=_names(without),
+            only=as_names(only),
+            without=as_names(without),
             columns=columns or {},
             text_field=text_field,
             lossy=lossy,
@@ -168,84 +158,16 @@ class AsyncClient(ReleaseRequests):
             on_understood(prepared.understood)
         return await upload(self.data, prepared, on_progress)
 
-    async def train(
-        self,
-        model: Model,
-        data: DataSource,
-        *,
-        steps: int | None = None,
-        epochs: int | None = None,
-        name: str = "",
-        tokenizer: str | None = None,
-        batch_size: int = 8,
-        microbatches: int = 4,
-        optimizer: Optimizer | None = None,
-        schedule: Schedule | None = None,
-        clip_norm: float = 1.0,
-        clip_scope: str = "network",
-        weight_gradients: str = "step",
-        gradient_bits: int = 0,
-        delay: int = 0,
-        redundancy: int = 1,
-        precision: str = "",
-        exact: str = "best",
-        checkpoint_every: int = 20,
-        eval_every: int = 0,
-        eval_batches: int = 4,
-        eval_top_k: int = 0,
-        init_from: str = "",
-        seed: int = 0,
-        columns: Wanted | None = None,
-        classes: str | Sequence[str] = (),
-        skip_unreadable: bool = False,
-        told: Callable[[str], None] = logger.warning,
-        on_progress: Progress | None = None,
-    ) -> AsyncRun:
+    @method_of(TrainOptions)
+    async def train(self, options: TrainOptions) -> AsyncRun:
         """Create a session, which starts at once, and its model and dataset if they do not exist.
-
-        ``steps`` is the number of updates; with ``epochs`` in its place, there are as many as it takes to read all rows that
-        often. ``name`` is accepted in place of the session's id.
-        ``model`` may also be a release; then its weights are the initial ones.
-        ``init_from``: ``SESSION[@STEP]``, a commit of another session, or a release. Its weights are the initial weights; the optimizer
-        state is new. New files get the tokenizer and the class numbers of that session or release; other data must have the same.
-        ``tokenizer`` for new text: ``None`` = byte-level BPE with the size of the model's vocabulary.
-        ``precision``: see :meth:`create_network`. ``exact``: ``"portable"`` only trains on PNodes that were started with
-        ``--portable``, and waits for them. ``redundancy=2`` lets two PNodes of different operators compute each part; a step counts
-        when they agree. ``gradient_bits``: 8 or 16 rounds gradients and updates to whole numbers with so many bits
-        (docs/guides/training.md); then ``delay=1`` computes each step with weights that are one step old (docs/guides/scaling.md).
-        ``columns`` maps inputs, and targets of costs, to columns of the dataset, as in
-        ``{"x": "input_ids"}``. Several columns of new data can be one input, see :meth:`add_data`, and ``classes`` numbers the
-        labels in some. ``told`` is called with a text about each column that is read although neither the
-        model nor ``columns`` names it, and about what may surprise in new data, such as columns that are left out.
-        ``skip_unreadable`` and ``on_progress``: see :meth:`add_data`. ``eval_top_k``: evaluations also give the share of targets
-        among as many highest scores; 0 = 5 for a model that chooses among more than 10 classes and does not predict tokens.
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
+        model, data, name, told = options.model, options.data, options.name, options.told
+        precision, init_from = options.precision, options.init_from
         check_name(name)
-        if (steps is None) == (epochs is None):
-            raise UsageError("expected either steps or epochs" + ("" if steps is None else ", found both"))
-        if epochs is not None and (type(epochs) is not int or epochs < 1):
-            raise UsageError(f"epochs must be a whole number of at least 1, found {epochs!r}", argument="epochs")
-        recipe = Recipe(
-            steps=1 if steps is None else steps,
-            batch_size=batch_size,
-            microbatches=microbatches,
-            seed=seed,
-            optimizer=optimizer or Optimizer(),
-            schedule=schedule or Schedule(),
-            clip_norm=clip_norm,
-            clip_scope=clip_scope,
-            weight_gradients=weight_gradients,
-            gradient_bits=gradient_bits,
-            delay=delay,
-            redundancy=redundancy,
-            exact=exact,
-            checkpoint_every=checkpoint_every,
-            eval_every=eval_every,
-            eval_batches=eval_batches,
-            eval_top_k=eval_top_k,
-        )
+        recipe = options.recipe()
         model_name = ""
         try:
             network, definition = await self._registered(model, precision)
@@ -262,25 +184,14 @@ class AsyncClient(ReleaseRequests):
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
-        fitting = Fitting(
-            client=self,
-            written=definition,
-            recipe=recipe,
-            columns=columns or {},
-            classes=_names(classes),
-            tokenizer=tokenizer,
-            skip_unreadable=skip_unreadable,
-            learned=learned,
-            told=told,
-            on_progress=on_progress,
-        )
+        fitting = Fitting(client=self, written=definition, recipe=recipe, options=options, learned=learned)
         if isinstance(data, str) and not is_files(data):
             dataset, choice = await fitting.stored(data)
         else:
             dataset, choice = await fitting.added(self._toolkit, data, (await self.network(network))[1])
         recipe = replace(recipe, columns=choice.columns)
-        if epochs is not None:
-            recipe = await self._with_epochs(recipe, epochs, network, dataset, told)
+        if options.epochs is not None:
+            recipe = await self._with_epochs(recipe, options.epochs, network, dataset, told)
         run = await self._create_awaiting_pnodes(
             lambda: self.create_session(network, dataset, recipe, init_from, name), told
         )
@@ -393,7 +304,3 @@ def is_network_file(path: Path) -> bool:
     if path.suffix in (".yaml", ".yml") or len(path.parts) > 2 or path.parts[:1] in ((path.anchor,), ("..",)):
         raise UsageError(f"model file not found: {path}")
     return False
-
-
-def _names(given: str | Sequence[str]) -> tuple[str, ...]:
-    return (given,) if isinstance(given, str) else tuple(given)

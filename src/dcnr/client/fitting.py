@@ -6,7 +6,7 @@ import asyncio
 import glob
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -14,13 +14,14 @@ from dcnr.client import numbering
 from dcnr.client.background import in_background
 from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, Reading, Toolkit
 from dcnr.client.requests import Requests
+from dcnr.client.train_options import TrainOptions
 from dcnr.client.values import check_values
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable, UnknownName, UsageError
 from dcnr.ids import DatasetId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.node_type import integer
-from dcnr.session.columns import Choice, Wanted, applied, made_of_several
+from dcnr.session.columns import Choice, applied, made_of_several
 from dcnr.session.dataset import Column, Manifest, listed
 from dcnr.session.fit import columns_for, context_of, conversions
 from dcnr.session.numbering import Learned
@@ -40,38 +41,32 @@ class Fitting:
     written: Definition
     """The model as the user gave it."""
     recipe: Recipe
-    columns: Wanted
-    """The user's choices."""
-    classes: tuple[str, ...]
-    tokenizer: str | None
-    skip_unreadable: bool
+    options: TrainOptions
     learned: Learned | None
     """The session with the initial weights."""
-    told: Callable[[str], None]
-    """Called with what may surprise in the data."""
-    on_progress: Progress | None
 
     async def added(self, toolkit: Toolkit, source: DataSource, definition: Definition) -> tuple[DatasetId, Choice]:
         """Prepare new data, which are uploaded only if they fit the model. ``definition``: as it is registered."""
-        made = made_of_several(self.columns)
-        wanted = {name: name if name in made else str(given) for name, given in self.columns.items()}
+        options, columns, classes = self.options, self.options.columns or {}, as_names(self.options.classes)
+        made = made_of_several(columns)
+        wanted = {name: name if name in made else str(given) for name, given in columns.items()}
         read = applied(self.written, tuple(wanted.items()))
         reading = Reading(
-            tokenizer=self.tokenizer or f"bpe:{max(_vocabulary(definition), BYTE_TOKENS)}",
+            tokenizer=options.tokenizer or f"bpe:{max(_vocabulary(definition), BYTE_TOKENS)}",
             named=(*(entry.column for entry in read.inputs), *(cost.target for cost in read.costs)),
             columns=made,
-            classes=self.classes,
-            skip_unreadable=self.skip_unreadable,
+            classes=classes,
+            skip_unreadable=options.skip_unreadable,
         )
         if self.learned is not None:
-            tokenized = self.tokenizer is not None
-            reading = await numbering.numbered(self.client, self.learned, reading, self.columns, tokenized=tokenized)
-        prepared = await prepare(toolkit, source, reading, self.on_progress)
+            tokenized = options.tokenizer is not None
+            reading = await numbering.numbered(self.client, self.learned, reading, columns, tokenized=tokenized)
+        prepared = await prepare(toolkit, source, reading, options.on_progress)
         for name, found in prepared.understood.items():
-            if name in REMARKS or (self.classes and name.startswith("classes of ")):
-                self.told(f"{name}: {found}")
+            if name in REMARKS or (classes and name.startswith("classes of ")):
+                options.told(f"{name}: {found}")
         manifest = Manifest.from_bytes(prepared.manifest)
-        if self.tokenizer is not None and manifest.tokenizer is None:
+        if options.tokenizer is not None and manifest.tokenizer is None:
             raise UsageError("tokenizer must be left out: the data are columns, not text", argument="tokenizer")
         if manifest.tokenizer is not None:
             _check_tokenizer(reading.tokenizer, manifest.tokenizer.vocab, definition)
@@ -88,22 +83,23 @@ class Fitting:
                     f"{error} (the model needs {_needed(needs)}; --column chooses another column)"
                 ) from error
             if changed:  # Rounding numbers to fewer digits is no surprise.
-                self.told(f"read as: {_needed(changed)}, as the model needs it")
+                options.told(f"read as: {_needed(changed)}, as the model needs it")
             manifest = Manifest.from_bytes(prepared.manifest)
         if definition.costs:
             context_of(analysed, manifest, replace(self.recipe, columns=choice.columns))
             if manifest.kind == "columns":
                 await asyncio.to_thread(check_values, analysed, choice.columns, manifest, prepared.objects)
         choice = self._checked(choice, manifest)
-        return await upload(self.client.data, prepared, self.on_progress), choice
+        return await upload(self.client.data, prepared, options.on_progress), choice
 
     async def stored(self, source: str) -> tuple[DatasetId, Choice]:
         """Find a dataset. If some of its columns need other dtypes or shapes, it is copied."""
-        if self.tokenizer is not None:
+        options, columns, classes = self.options, self.options.columns or {}, as_names(self.options.classes)
+        if options.tokenizer is not None:
             raise UsageError(f"tokenizer must be left out: dataset {source!r} already has one", argument="tokenizer")
-        if self.skip_unreadable:
+        if options.skip_unreadable:
             raise UsageError(f"skip_unreadable must be left out: {source!r} is no file", argument="skip_unreadable")
-        if self.classes:
+        if classes:
             raise UsageError(
                 f"classes must be left out: dataset {source!r} is stored already. `dcnr data add --classes` numbers labels",
                 argument="classes",
@@ -112,7 +108,7 @@ class Fitting:
             dataset, data = await self.client.dataset(source)
         except UnknownName:
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
-        wanted = {name: given if isinstance(given, str) else ",".join(given) for name, given in self.columns.items()}
+        wanted = {name: given if isinstance(given, str) else ",".join(given) for name, given in columns.items()}
         manifest = Manifest.from_bytes(data)
         copied = manifest.kind == "columns" and manifest.origin is None
         choice = self._checked(columns_for(self.written, manifest, wanted, convertible=copied), manifest)
@@ -129,13 +125,17 @@ class Fitting:
             if self.written.costs:
                 context_of(analyse(self.written), plan, replace(self.recipe, columns=choice.columns))
             copy = await existing(self.client.data, plan)
-            dataset = copy or await converted(self.client.data, manifest, plan, self.on_progress)
+            dataset = copy or await converted(self.client.data, manifest, plan, options.on_progress)
             new = "" if copy else "new "
-            self.told(f"read as: {_needed(needs)}, as the model needs it, in the {new}dataset {name!r}")
+            options.told(f"read as: {_needed(needs)}, as the model needs it, in the {new}dataset {name!r}")
         return dataset, choice
 
     def _checked(self, choice: Choice, manifest: Manifest) -> Choice:
         return choice if self.learned is None else numbering.checked(self.learned, self.written, choice, manifest)
+
+
+def as_names(given: str | Sequence[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)
 
 
 def is_files(source: str) -> bool:

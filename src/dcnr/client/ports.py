@@ -21,6 +21,16 @@ DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any]
 """A path, a glob, a handle; several paths; or columns: name to array of shape [rows, ...]."""
 
 
+class HasDefinition(Protocol):
+    """A :class:`dcnr.Graph`."""
+
+    def definition(self) -> Definition: ...
+
+
+Model = HasDefinition | Definition | str | Path
+"""A graph, a definition, a model file, or the name or id of a registered model."""
+
+
 class Calls(Protocol):
     """A connection to an orchestrator. Raises :class:`~dcnr.errors.Unreachable` if it does not answer."""
 

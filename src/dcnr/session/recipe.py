@@ -7,10 +7,10 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.errors import UsageError
-from dcnr.model.types import nearest
+from dcnr.session.options import EVALUATION, LENGTH, MODEL, OPTIMIZER, PARALLELISM, added, option
 
 IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
@@ -25,17 +25,6 @@ SEED_MOST = 2**63 - 1
 """Largest seed, of either sign, that random generators accept."""
 SAMPLING_SEEDS = -(2**63), 2**63 - 1
 """The smallest and the largest seed of generated text: what 64 bits hold."""
-
-T = TypeVar("T")
-
-
-def added(default: T, *, before: T) -> T:
-    """A field that the first release lacks. ``before`` is what that release computes by: a record or a request without the
-    field means it, and a recipe that has it is written without the field, so that the first release can read it."""
-    found: T = field(default=default, metadata={"before": before})
-    return found
-
-
 EXACT = ("best", "portable")
 PORTABLE = "portable"
 APART = "weight-gradients-step"
@@ -161,48 +150,75 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Recipe:
-    """Steps are 1..``steps``; ``batch_size`` rows a step, in ``microbatches`` equal slices.
+class RecipeOptions:
+    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``.
 
-    ``clip_norm`` 0 = no clipping. ``delay``: see :meth:`forward_version`. ``checkpoint_every`` and ``eval_every`` 0 = never.
-    A field that is added, here or to a part, is :func:`added`.
+    A new one needs ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.session.options.added`.
     """
 
+    batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
+    microbatches: int = option(4, LENGTH, "Parts of a batch, to keep all PNodes busy; must divide --batch-size.", min=1)
+    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = no clipping.")
+    clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
+    seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
+    checkpoint_every: int = option(
+        20, EVALUATION, "Most steps between checkpoints, if the store keeps up; 0 = only the last.", min=0
+    )
+    eval_every: int = option(
+        0, EVALUATION, "Evaluate the first checkpoint at or after every N steps; 0 = never.", min=0
+    )
+    eval_batches: int = option(4, EVALUATION, "Batches per evaluation.", unset=True, min=1)
+    eval_top_k: int = option(
+        0,
+        EVALUATION,
+        "Also report top-K accuracy. Default: 5 for more than 10 classes, not for text.",
+        before=0,
+        unset=True,
+        min=1,
+        metavar="K",
+    )
+    """0 = the default for the model (:mod:`dcnr.model.metrics`)."""
+    gradient_bits: int = option(
+        0, PARALLELISM, "8 or 16: data-parallel training with quantized gradients; 0: pipeline-parallel.", before=0
+    )
+    """Bits for the usual values of a microbatch's gradients, and of each weight update, which are quantized to integers with a common
+    scale. Sums of integers do not depend on their order."""
+    delay: int = option(
+        0,
+        PARALLELISM,
+        "1, with --gradient-bits: use weights that are one step old. Faster on slow uplinks, at a higher loss.",
+    )
+    weight_gradients: str = option(
+        "step",
+        PARALLELISM,
+        "Compute weight gradients per step (in pipeline bubbles) or per microbatch (less memory).",
+        before="microbatch",
+    )
+    """``step`` separates them from the backward pass, and computes them by the end of the step at the latest. The two differ in bits."""
+    redundancy: int = option(
+        1, PARALLELISM, "PNodes per pipeline stage; 2 must agree. Only in a community.", before=1, min=1, max=2
+    )
+    exact: str = option(
+        "best",
+        PARALLELISM,
+        "best (PNodes of one numeric class if they suffice) or portable (wait for PNodes with --portable).",
+        before="best",
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recipe(RecipeOptions):
+    """The validated hyperparameters of a session, whose steps are numbered from 1 to ``steps``."""
+
     steps: int
-    batch_size: int = 8
-    microbatches: int = 4
-    seed: int = 0
     mode: str = "exact"
-    delay: int = 0
     optimizer: Optimizer = field(default_factory=Optimizer)
     schedule: Schedule = field(default_factory=Schedule)
-    clip_norm: float = 1.0
-    clip_scope: str = "network"
-    """Which norm is limited to ``clip_norm``: that of all VNodes' gradients together, or that of each VNode."""
-    checkpoint_every: int = 20
-    eval_every: int = 0
-    eval_batches: int = 4
-    weight_gradients: str = added("step", before="microbatch")
-    """When the products that give the gradients of weights are computed: ``microbatch`` = within each microbatch's backward;
-    ``step`` = apart from it, in time that the pipeline leaves idle, at the latest at the end of the step. The two differ in
-    bits."""
-    exact: str = added("best", before="best")
-    """Which PNodes compute: ``best`` = those of one numeric class where they suffice; ``portable`` = only those with the
-    portable kernels."""
     columns: tuple[tuple[str, str], ...] = added((), before=())
-    """The dataset's column for each input and cost target that reads another one than its network file names; sorted. Without
-    it, an input whose column is missing reads the first one (:mod:`dcnr.session.columns`)."""
-    eval_top_k: int = added(0, before=0)
-    """The k of the top-k accuracy of evaluations; 0 = by the network (:mod:`dcnr.model.metrics`)."""
-    redundancy: int = added(1, before=1)
-    """Number of PNodes that compute each part, 1 or 2. With 2, a step counts when both agree."""
+    """Sorted pairs of an input or cost target and its dataset column, where that differs from the column in the model file. Without a
+    pair, an input whose column is missing reads the first one (:mod:`dcnr.session.columns`)."""
     extensions: tuple[tuple[int, float], ...] = added((), before=())
-    """(step, learning rate) for each time that the session got more steps: the rate after that step, which was the last one
-    until then. The schedule covers the steps up to the first of them."""
-
-    gradient_bits: int = added(0, before=0)
-    """8 or 16: gradients of microbatches are rounded to whole numbers of a common width, with so many bits for usual values, and so
-    is each change of the weights. 0 = neither is rounded. Sums of whole numbers do not depend on their order."""
+    """(former last step, learning rate after it) for each time that the session got more steps. The schedule ends at the first of them."""
 
     def __post_init__(self) -> None:
         _expect_made("optimizer", self.optimizer, Optimizer, tuple(OPTIMIZERS.values()))
@@ -438,6 +454,8 @@ def _expect_made(what: str, found: object, kind: type, makers: Sequence[Callable
     """Raises :class:`UsageError` with the right function if a name (``"adamw"``) or a function was given."""
     if isinstance(found, kind):
         return
+    from dcnr.model.types import nearest  # Loads all node types, which `dcnr --help` does not need.
+
     names = {maker.__name__.lower(): f"dcnr.{maker.__name__}(...)" for maker in makers}
     word = found if isinstance(found, str) else getattr(found, "__name__", "")
     meant = nearest(word.lower(), tuple(names), "none").strip("'")
