@@ -251,7 +251,7 @@ class TestText:
     def test_long_text_is_cut_into_pieces_and_shards(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("dcnr.data.text.documents.PIECE_CHARACTERS", 100)
         monkeypatch.setattr("dcnr.data.text.encoding.PIECE_CHARACTERS", 100)
-        monkeypatch.setattr("dcnr.data.text.writing.SHARD_TOKENS", 256)
+        monkeypatch.setattr("dcnr.data.text.token_files.SHARD_TOKENS", 256)
         monkeypatch.setattr("dcnr.data.text.prepare.TRAINING_BYTES", 1000)
         monkeypatch.setattr("dcnr.data.text.prepare.TRAINING_BYTES_PER_TOKEN", 1)
         prepared = prepare_text(write(tmp_path / "a.txt", SAMPLE), tokenizer="bpe:300", split=0.0)

@@ -199,7 +199,7 @@ def test_other_values_are_counted_in_text(tmp_path: Path) -> None:
     file = tmp_path / "text.txt"
     file.write_text(text)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dcnr.data.text.writing.SHARD_TOKENS", 5)
+        patch.setattr("dcnr.data.text.token_files.SHARD_TOKENS", 5)
         prepared = prepare_text([file], tokenizer="bytes", name="text", split=0.0)
     assert len(Manifest.from_bytes(prepared.manifest).train.shards[0]) > 20
 

@@ -16,7 +16,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
-from dcnr.dataservice.shelf import Shelf
+from dcnr.dataservice.snapshot_store import Shelf
 from dcnr.errors import CorruptObject, NotFound, Refused, Unavailable, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.system.home import HomeFolder

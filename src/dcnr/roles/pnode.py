@@ -236,7 +236,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     from dcnr.compute.backend import TorchBackend
     from dcnr.compute.executor import TorchExecutor
     from dcnr.dataservice.pacer import Pacer
-    from dcnr.dataservice.shelf import Shelf, WithholdingShelf
+    from dcnr.dataservice.snapshot_store import Shelf, WithholdingShelf
     from dcnr.inference.processes import PROGRAM, ServingProcesses
     from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member
     from dcnr.membership.identity import sign

@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.data.remote.addresses import Permission
-from dcnr.data.remote.source import UNKNOWN, Source
+from dcnr.data.remote.remote_file import UNKNOWN, Source
 from dcnr.data.remote.web import Web
 from dcnr.errors import CorruptObject, DCNRError, Refused, Unavailable, UsageError
 from tests.data.remote.web_server import WebServer, web_server

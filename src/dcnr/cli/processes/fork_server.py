@@ -43,7 +43,7 @@ _ORCHESTRATOR = (
 _PNODE = (
     "dcnr.transport.grpc.data_client",
     "dcnr.compute.executor",
-    "dcnr.dataservice.shelf",
+    "dcnr.dataservice.snapshot_store",
     "dcnr.pnode.pnode",
 )
 

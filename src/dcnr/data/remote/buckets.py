@@ -16,7 +16,7 @@ from obstore import store as obstores
 from obstore.exceptions import BaseError, PermissionDeniedError, PreconditionError, UnauthenticatedError
 
 from dcnr.config import Limits
-from dcnr.data.remote.source import CHUNK_BYTES, Source
+from dcnr.data.remote.remote_file import CHUNK_BYTES, Source
 from dcnr.errors import CorruptObject, DCNRError, Refused, Unavailable, UsageError
 
 _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")

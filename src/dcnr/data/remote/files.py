@@ -15,8 +15,8 @@ from urllib.parse import quote, unquote, urlsplit
 
 from dcnr.config import Limits
 from dcnr.data.remote.addresses import Permission
+from dcnr.data.remote.remote_file import UNKNOWN, Source
 from dcnr.data.remote.saved import belonging, below, check_selected, saved_files
-from dcnr.data.remote.source import UNKNOWN, Source
 from dcnr.data.remote.splits import Splits, splits
 from dcnr.data.remote.web import Web, WebPage, shown
 from dcnr.dataservice.file_kinds import is_data, is_of_program

@@ -24,8 +24,8 @@ from numpy.typing import NDArray
 
 from dcnr.config import Limits
 from dcnr.data.remote.blocks import BlockFile, Blocks, Read
-from dcnr.data.remote.patience import Patience, server_of
-from dcnr.data.remote.shard_folder import ShardFolder
+from dcnr.data.remote.circuit_breaker import Patience, server_of
+from dcnr.data.remote.shard_cache import ShardFolder
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
 from dcnr.ids import Sha256
 from dcnr.session.dataset import Column, Manifest

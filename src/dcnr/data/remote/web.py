@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
 from dcnr.config import Limits
 from dcnr.data.remote.addresses import PORTS, Permission
-from dcnr.data.remote.source import CHUNK_BYTES, UNKNOWN, Source
+from dcnr.data.remote.remote_file import CHUNK_BYTES, UNKNOWN, Source
 from dcnr.errors import CorruptObject, Refused, Unavailable, UsageError
 
 _REDIRECTS = (301, 302, 303, 307, 308)

@@ -24,7 +24,7 @@ from zstandard import ZstdError
 
 from dcnr.data.text import json_array
 from dcnr.data.text.chats import told_of_chat
-from dcnr.data.text.recognizing import has_control, other_kind, structure, unmarked
+from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
 from dcnr.data.text.zstd_reader import ZstdReader
 from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
 from dcnr.errors import InvalidData, UsageError

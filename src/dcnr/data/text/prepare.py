@@ -14,10 +14,11 @@ from typing import Any
 import numpy as np
 
 from dcnr.config import LIMITS
-from dcnr.data.text.dividing import Division, Survey, survey
 from dcnr.data.text.documents import Corpus, Piece, Unreadable
 from dcnr.data.text.encoding import encode
 from dcnr.data.text.files import data_files, default_name
+from dcnr.data.text.splitting import Division, Survey, survey
+from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import (
     BYTE_TOKENS,
     Tokenizer,
@@ -27,7 +28,6 @@ from dcnr.data.text.tokenizer import (
     train_tokenizer,
 )
 from dcnr.data.text.unreadable import all_unreadable, readable
-from dcnr.data.text.writing import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import Sha256

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.config import Limits
-from dcnr.dataservice.shelf import Shelf, WithholdingShelf
+from dcnr.dataservice.snapshot_store import Shelf, WithholdingShelf
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.session.log import object_key

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.data.remote.patience import FAILURES, Patience
+from dcnr.data.remote.circuit_breaker import FAILURES, Patience
 from dcnr.errors import Unavailable
 
 LIMITS_HERE = replace(LIMITS, store_request_timeout_s=20.0, silent_server_s=60.0)

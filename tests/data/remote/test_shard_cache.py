@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.data.remote.shard_folder import ShardFolder
+from dcnr.data.remote.shard_cache import ShardFolder
 from dcnr.ids import Sha256
 
 NAMES = [Sha256(letter * 64) for letter in "abc"]
