@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.config import Limits
-from dcnr.dataservice.snapshot_store import Shelf, WithholdingShelf
+from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotStore
 from dcnr.errors import CorruptObject, InvalidData, NotFound, Refused, Unavailable
 from dcnr.ids import SessionId, Sha256
 from dcnr.session.log import object_key
@@ -33,7 +33,7 @@ async def chunks_of(data: bytes, size: int = 100) -> AsyncIterator[bytes]:
 class Bench:
     def __init__(self, path: Path, limits: Limits | None = None) -> None:
         self.home = HomeFolder(path)
-        self.shelf = Shelf(self.home, limits or Limits(object_chunk_bytes=100))
+        self.shelf = SnapshotStore(self.home, limits or Limits(object_chunk_bytes=100))
 
     def put(self, key: str, token: str, data: bytes) -> None:
         asyncio.run(self.shelf.put_object(key, token, chunks_of(data)))
@@ -55,7 +55,7 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def test_a_shelf_that_withholds_takes_states_and_gives_none_back(bench: Bench) -> None:
-    bench.shelf = WithholdingShelf(bench.home, Limits(object_chunk_bytes=100))
+    bench.shelf = WithholdingSnapshotStore(bench.home, Limits(object_chunk_bytes=100))
     bench.shelf.admit(SESSION, "secret")
     bench.put(KEY, "secret", DATA)
     assert bench.home.peer_snapshot(SESSION, SHA256) == DATA
@@ -150,7 +150,7 @@ def test_no_key_and_no_token_but_the_right_ones_reach_the_home(key: str, token: 
         def __getattr__(self, name: str) -> object:
             raise AssertionError(f"{name} was asked")
 
-    shelf = Shelf(Nobody(), Limits())  # type: ignore[arg-type]
+    shelf = SnapshotStore(Nobody(), Limits())  # type: ignore[arg-type]
     shelf.admit(SESSION, "the only token")
     for asked in (key, f"sessions/{key}/objects/{SHA256}.safetensors", KEY):
         with pytest.raises(Refused):

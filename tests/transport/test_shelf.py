@@ -16,7 +16,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
-from dcnr.dataservice.snapshot_store import Shelf
+from dcnr.dataservice.snapshot_store import SnapshotStore
 from dcnr.errors import CorruptObject, NotFound, Refused, Unavailable, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.system.home import HomeFolder
@@ -37,7 +37,7 @@ class Guard:
 
     def __init__(self, path: Path) -> None:
         self.home = HomeFolder(path)
-        self.shelf = Shelf(self.home, LIMITS)
+        self.shelf = SnapshotStore(self.home, LIMITS)
         self.shelf.admit(SESSION, TOKEN)
         self.address = ""
         self.asked = 0

@@ -56,12 +56,12 @@ def with_validation(train: PreparedDataset, validation: PreparedDataset) -> Prep
         id=manifest.id,
         manifest=manifest.to_bytes(),
         # The last mapping has the tokenizer to which the manifest refers.
-        objects=_Joined(validation.objects, train.objects),
+        objects=_LazyUnion(validation.objects, train.objects),
         understood=understood,
     )
 
 
-class _Joined(Mapping[str, bytes]):
+class _LazyUnion(Mapping[str, bytes]):
     """Reads objects when they are needed, because they may be larger than the memory."""
 
     def __init__(self, *parts: Mapping[str, bytes]) -> None:

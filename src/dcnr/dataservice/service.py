@@ -89,7 +89,7 @@ class DataService:
         """Datasets are added and deleted one at a time, so that no shard is deleted while a manifest with it is checked."""
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._rows = RowReader(store.get, tables, limits)
-        self._seen: OrderedDict[Sha256, _Content] = OrderedDict()
+        self._seen: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
         """Shards whose hashes were checked, so that a large dataset need not be read again when it is registered."""
 
     # --- rows ----------------------------------------------------------------------------------------------
@@ -165,7 +165,7 @@ class DataService:
                     return
         else:
             return
-        content = _Content()
+        content = _TokenMaxima()
         if key == shard_key(sha256):
             chunks = content.passing(chunks)
         try:
@@ -174,16 +174,16 @@ class DataService:
             return  # Another upload has stored the same bytes, whose hash was checked too.
         self._remember(key, sha256, content)
 
-    async def _see(self, key: str, sha256: Sha256) -> _Content:
+    async def _see(self, key: str, sha256: Sha256) -> _TokenMaxima:
         """Read an object and check its hash. Raises :class:`NotFound` and :class:`CorruptObject`."""
-        content = _Content()
+        content = _TokenMaxima()
         async with aclosing(content.passing(self._chunks(key, sha256))) as chunks:
             async for _ in chunks:
                 pass
         self._remember(key, sha256, content)
         return content
 
-    def _remember(self, key: str, sha256: Sha256, content: _Content) -> None:
+    def _remember(self, key: str, sha256: Sha256, content: _TokenMaxima) -> None:
         if key == shard_key(sha256):
             self._seen[sha256] = content
             if len(self._seen) > SHARDS_SEEN:
@@ -408,7 +408,7 @@ class DataService:
                 number += 1
 
 
-class _Content:
+class _TokenMaxima:
     """What is known of a shard's bytes after they have passed once."""
 
     def __init__(self) -> None:

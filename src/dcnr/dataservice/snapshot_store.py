@@ -22,7 +22,7 @@ _TOKENS = 2
 T = TypeVar("T")
 
 
-class Shelf:
+class SnapshotStore:
     """Implements :class:`dcnr.runtime.ports.ObjectService` over a PNode's home, for sessions that :meth:`admit` names."""
 
     def __init__(self, home: Home, limits: Limits, pacer: Pacer | None = None, down: Pacer | None = None) -> None:
@@ -119,7 +119,7 @@ class Shelf:
         return session, Sha256(found[2])
 
 
-class WithholdingShelf(Shelf):
+class WithholdingSnapshotStore(SnapshotStore):
     """That of a PNode which misbehaves on purpose: it takes what it is to keep, and never returns anything."""
 
     def _find(self, session: SessionId, sha256: Sha256) -> None:

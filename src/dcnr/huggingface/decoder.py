@@ -1,4 +1,4 @@
-"""What all supported families have in common: a :class:`Decoder` describes a model in full, and :func:`build` makes its graph.
+"""What all supported families have in common: a :class:`DecoderSpec` describes a model in full, and :func:`build` makes its graph.
 
 The ids of the graph's nodes are fixed, because the names of tensors are assigned to them (:mod:`.families`).
 """
@@ -25,7 +25,7 @@ class Rope:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Layer:
+class LayerSpec:
     """What may differ from block to block."""
 
     rope: Rope | None
@@ -36,14 +36,14 @@ class Layer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decoder:
+class DecoderSpec:
     """A decoder with norms before its attention and its feed-forward."""
 
     vocab: int
     dim: int
     positions: int
     """The longest sequence."""
-    layers: tuple[Layer, ...]
+    layers: tuple[LayerSpec, ...]
     heads: int
     kv_heads: int
     head_dim: int
@@ -67,7 +67,7 @@ class Decoder:
     embedding_factor: float
     tied: bool
 
-    def within(self, context: int) -> Decoder:
+    def within(self, context: int) -> DecoderSpec:
         """The same without windows that this context never leaves, because attention is faster without them.
 
         It is then only the same for sequences up to the length of these windows, which becomes the longest one.
@@ -83,7 +83,7 @@ def usual_scale(head_dim: int, rope: Rope | None) -> float:
     return sharper**2 / math.sqrt(head_dim)
 
 
-def build(decoder: Decoder, name: str, context: int) -> Graph:
+def build(decoder: DecoderSpec, name: str, context: int) -> Graph:
     """The graph, with ends and kernel groups as in :mod:`dcnr.model.templates`."""
     graph = Graph(name)
     residual_std = INIT_STD / math.sqrt(2 * len(decoder.layers))
@@ -131,7 +131,7 @@ def build(decoder: Decoder, name: str, context: int) -> Graph:
     return graph
 
 
-def _attention(decoder: Decoder, layer: Layer) -> Mapping[str, Any]:
+def _attention(decoder: DecoderSpec, layer: LayerSpec) -> Mapping[str, Any]:
     """Config of a block's ``attention``, without what has the usual value."""
     config: dict[str, Any] = {
         "num_heads": decoder.heads,
@@ -156,7 +156,7 @@ def _attention(decoder: Decoder, layer: Layer) -> Mapping[str, Any]:
     return {key: value for key, value in config.items() if value is not None}
 
 
-def _feed_forward(graph: Graph, decoder: Decoder, x: Symbol, block: str) -> Symbol:
+def _feed_forward(graph: Graph, decoder: DecoderSpec, x: Symbol, block: str) -> Symbol:
     """The wide part: [T, dim] -> [T, hidden]."""
     wide: dict[str, Any] = {"out_dim": decoder.hidden, "bias": decoder.feed_forward_bias}
     if not decoder.gated:

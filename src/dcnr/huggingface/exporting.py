@@ -13,8 +13,8 @@ from typing import Any
 import numpy as np
 
 from dcnr.errors import InvalidNetwork, UsageError
-from dcnr.huggingface.decoder import Decoder, build
-from dcnr.huggingface.families import FAMILIES, HEAD, Family, Tensor, tensors
+from dcnr.huggingface.decoder import DecoderSpec, build
+from dcnr.huggingface.families import FAMILIES, HEAD, Family, TensorMap, tensors
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.recognition import described, matched
 from dcnr.huggingface.small_files import GENERATION, README, TOKENIZER, TOKENIZER_CONFIG, file_in
@@ -99,7 +99,7 @@ def _write_json(path: Path, value: Mapping[str, Any]) -> None:
     path.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
 
 
-def _file_tensor(tensor: Tensor, parameters: Mapping[str, Array]) -> Array:
+def _file_tensor(tensor: TensorMap, parameters: Mapping[str, Array]) -> Array:
     pieces = []
     for parameter, first, rows in tensor.parts:
         # The family has a bias that the model lacks.
@@ -115,20 +115,20 @@ def _file_tensor(tensor: Tensor, parameters: Mapping[str, Array]) -> Array:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Chosen:
+class _FamilyMatch:
     family: Family
     config: Mapping[str, Any]
-    written: Decoder
+    written: DecoderSpec
     """What ``config`` describes. It may have biases that the model lacks, which are zero."""
     nodes: Mapping[VNodeId, VNodeId]
     """Of the model, by those of the graph that follows from ``written``."""
 
 
-def _chosen(network: Network, tokenizer: bytes) -> _Chosen:
+def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
     """The family to which a model belongs with its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
     found = described(network)
     context = network.definition.inputs[0].shape[0]
-    nearest: tuple[tuple[int, int], Family, dict[str, Any], Decoder, list[str]] | None = None
+    nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
     for family in FAMILIES.values():
         config = family.write(found)
         try:
@@ -157,7 +157,7 @@ def _chosen(network: Network, tokenizer: bytes) -> _Chosen:
                 f"difference is: {differences[0]}"
             ]
         )
-    return _Chosen(family=family, config=config, written=written, nodes=nodes)
+    return _FamilyMatch(family=family, config=config, written=written, nodes=nodes)
 
 
 def _differences(found: Any, expected: Any, where: str = "") -> Iterator[str]:

@@ -12,11 +12,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from dcnr.huggingface.decoder import Decoder, Layer, Rope
+from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
 from dcnr.huggingface.fields import (
     REQUIRED,
     THETA,
-    Fields,
+    ConfigFields,
     one_of,
     positive,
     read_rope,
@@ -94,10 +94,10 @@ class Family:
 
     # --- from config.json ---
 
-    def fields(self, values: Mapping[str, Any]) -> Fields:
-        return Fields(values, self.defaults, self.names)
+    def fields(self, values: Mapping[str, Any]) -> ConfigFields:
+        return ConfigFields(values, self.defaults, self.names)
 
-    def read(self, fields: Fields) -> Decoder:
+    def read(self, fields: ConfigFields) -> DecoderSpec:
         """Raises :class:`~dcnr.errors.InvalidNetwork` for what is not supported."""
         dim, heads = fields.size("hidden_size"), fields.size("num_attention_heads")
         count = fields.size("num_hidden_layers", LAYERS_MOST)
@@ -121,7 +121,7 @@ class Family:
         qkv_bias, out_bias, feed_forward_bias = (
             bias if isinstance(bias, bool) else fields.flag(bias) for bias in self.biases
         )
-        return Decoder(
+        return DecoderSpec(
             vocab=fields.size("vocab_size"),
             dim=dim,
             positions=fields.size("max_position_embeddings"),
@@ -146,23 +146,23 @@ class Family:
             tied=fields.flag("tie_word_embeddings"),
         )
 
-    def _layers(self, fields: Fields, count: int, head_dim: int) -> tuple[Layer, ...]:
+    def _layers(self, fields: ConfigFields, count: int, head_dim: int) -> tuple[LayerSpec, ...]:
         if self.learned_positions:
             scale = 1.0 / math.sqrt(head_dim) if fields.flag("scale_attn_weights") else 1.0
             by_layer = fields.flag("scale_attn_by_inverse_layer_idx")
-            return tuple(Layer(rope=None, scale=scale / (n + 1 if by_layer else 1)) for n in range(count))
+            return tuple(LayerSpec(rope=None, scale=scale / (n + 1 if by_layer else 1)) for n in range(count))
         windows = self._windows(fields, count)
         scale = 1.0 / math.sqrt(head_dim)
         if fields.value("query_pre_attn_scalar") is not None:
             scale = 1.0 / math.sqrt(fields.number("query_pre_attn_scalar"))
         everywhere, within = self._ropes(fields)
         return tuple(
-            Layer(rope=rope, window=window, scale=scale * factor)
+            LayerSpec(rope=rope, window=window, scale=scale * factor)
             for window in windows
             for rope, factor in [everywhere if window is None else within]
         )
 
-    def _windows(self, fields: Fields, count: int) -> tuple[int | None, ...]:
+    def _windows(self, fields: ConfigFields, count: int) -> tuple[int | None, ...]:
         """Per block, the number of positions that it attends to."""
         if not self.windows or (self.windows == "late" and not fields.flag("use_sliding_window")):
             return (None,) * count
@@ -182,7 +182,7 @@ class Family:
             raise fields.refuse("layer_types", f"{count} times {_FULL} or {_SLIDING}")
         return tuple(window if kind == _SLIDING else None for kind in kinds)
 
-    def _ropes(self, fields: Fields) -> tuple[tuple[Rope, float], tuple[Rope, float]]:
+    def _ropes(self, fields: ConfigFields) -> tuple[tuple[Rope, float], tuple[Rope, float]]:
         """For blocks without and with a window, each with the factor of the scores."""
         positions = fields.size("max_position_embeddings")
         # Old files have two fields, new ones have one.
@@ -211,7 +211,7 @@ class Family:
 
     # --- to config.json ---
 
-    def write(self, decoder: Decoder) -> dict[str, Any]:
+    def write(self, decoder: DecoderSpec) -> dict[str, Any]:
         """The configuration that comes closest. It is that of ``decoder`` if :meth:`read` gives an equal one."""
         values: dict[str, Any] = {
             "vocab_size": decoder.vocab,
@@ -234,7 +234,7 @@ class Family:
         values |= self._written_layers(decoder)
         return {self.names.get(name, name): values[name] for name in values if name in {*REQUIRED, *self.defaults}}
 
-    def _written_layers(self, decoder: Decoder) -> dict[str, Any]:
+    def _written_layers(self, decoder: DecoderSpec) -> dict[str, Any]:
         first, *_, last = (*decoder.layers, decoder.layers[-1])
         if first.rope is None or last.rope is None:
             usual = math.isclose(first.scale, 1.0 / math.sqrt(decoder.head_dim))
@@ -258,7 +258,7 @@ class Family:
         return values
 
 
-def _kinds(layers: Sequence[Layer]) -> tuple[Layer, Layer | None]:
+def _kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
     """A block without a window, and one with a window. If no block has one, those with smaller angles count as such."""
     different = list(dict.fromkeys(layers))
     different.sort(key=lambda layer: (layer.window is not None, -layer.rope.theta if layer.rope else 0.0))
@@ -271,7 +271,7 @@ def _kinds(layers: Sequence[Layer]) -> tuple[Layer, Layer | None]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tensor:
+class TensorMap:
     """A tensor of the files. It consists of rows of parameters of one VNode, one below another."""
 
     name: str
@@ -303,32 +303,34 @@ _TENSORS = {
 HEAD = "lm_head"
 
 
-def tensors(family: Family, decoder: Decoder) -> Iterator[Tensor]:
+def tensors(family: Family, decoder: DecoderSpec) -> Iterator[TensorMap]:
     """All tensors of a model, VNode by VNode in the order of the graph of :func:`~.decoder.build`."""
     names = {**_TENSORS, **family.tensors}
 
-    def layer(name: str, vnode: str, parts: Mapping[str, tuple[int, int]], bias: bool) -> Iterator[Tensor]:
+    def layer(name: str, vnode: str, parts: Mapping[str, tuple[int, int]], bias: bool) -> Iterator[TensorMap]:
         """Weight and bias of a linear layer. ``parts``: first row and number of rows by the beginning of the parameter's name."""
         for kind in ("weight", "bias") if bias else ("weight",):
-            yield Tensor(
+            yield TensorMap(
                 name=f"{name}.{kind}",
                 vnode=VNodeId(vnode),
                 parts=tuple((f"{part}{kind}", first, rows) for part, (first, rows) in parts.items()),
                 transposed=family.transposed and kind == "weight",
             )
 
-    def norm(name: str, vnode: str, size: int, parameter: str = "") -> Iterator[Tensor]:
+    def norm(name: str, vnode: str, size: int, parameter: str = "") -> Iterator[TensorMap]:
         less = 1.0 if family.gain_from_one else 0.0
-        yield Tensor(name=f"{name}.weight", vnode=VNodeId(vnode), parts=((f"{parameter}weight", 0, size),), less=less)
+        yield TensorMap(
+            name=f"{name}.weight", vnode=VNodeId(vnode), parts=((f"{parameter}weight", 0, size),), less=less
+        )
         if family.norm == "layernorm":
-            yield Tensor(name=f"{name}.bias", vnode=VNodeId(vnode), parts=((f"{parameter}bias", 0, size),))
+            yield TensorMap(name=f"{name}.bias", vnode=VNodeId(vnode), parts=((f"{parameter}bias", 0, size),))
 
     dim, hidden = decoder.dim, decoder.hidden
     embedder = VNodeId("embedder")
-    yield Tensor(name=f"{names['embedder']}.weight", vnode=embedder, parts=(("weight", 0, decoder.vocab),))
+    yield TensorMap(name=f"{names['embedder']}.weight", vnode=embedder, parts=(("weight", 0, decoder.vocab),))
     if decoder.learned_positions:
         positions = (("position.weight", 0, decoder.positions),)
-        yield Tensor(name=f"{names['positions']}.weight", vnode=embedder, parts=positions)
+        yield TensorMap(name=f"{names['positions']}.weight", vnode=embedder, parts=positions)
     rows = {"q": decoder.heads * decoder.head_dim, "k": decoder.kv_heads * decoder.head_dim}
     rows["v"] = rows["k"]
     for number in range(len(decoder.layers)):
@@ -360,7 +362,7 @@ def tensors(family: Family, decoder: Decoder) -> Iterator[Tensor]:
             yield from norm(at + names["feed_forward_end_norm"], f"{block}_feed_forward_end_norm", dim)
     yield from norm(names["final_norm"], "final_norm", dim)
     if not decoder.tied:
-        yield Tensor(name=f"{HEAD}.weight", vnode=VNodeId("head"), parts=(("weight", 0, decoder.vocab),))
+        yield TensorMap(name=f"{HEAD}.weight", vnode=VNodeId("head"), parts=(("weight", 0, decoder.vocab),))
 
 
 # --- the table ---------------------------------------------------------------------------------------------

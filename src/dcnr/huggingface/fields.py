@@ -32,7 +32,7 @@ def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
     return InvalidNetwork([f"{CONFIG}: {field}: found {shown}, expected {expected}"])
 
 
-class Fields:
+class ConfigFields:
     """Fields by the names that most families give them.
 
     ``defaults`` are those of ``transformers``. A field that is neither there nor in :data:`REQUIRED` means nothing to the family and

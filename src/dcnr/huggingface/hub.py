@@ -53,7 +53,7 @@ _ETAG = re.compile(r"\w[\w.+=-]{0,199}", re.ASCII)
 _SHOWN_CHARACTERS = 200
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
-Told = Callable[[str, int, int], None]
+Progress = Callable[[str, int, int], None]
 """Called with what is being done, the bytes that are done, and all bytes."""
 
 
@@ -241,7 +241,7 @@ def _missing(model: OnHub) -> list[File]:
     return [file for file in model.weights if not (_snapshot(model) / file.name).is_file()]
 
 
-def download(model: OnHub, told: Told | None = None) -> Path:
+def download(model: OnHub, told: Progress | None = None) -> Path:
     """Download all files that are missing. Returns the folder.
 
     If it is interrupted, the next call continues. Raises the errors of :func:`find`, and :class:`Unavailable` if the disk is full.
@@ -263,7 +263,7 @@ def download(model: OnHub, told: Told | None = None) -> Path:
     return folder
 
 
-def _tell(told: Told | None, before: int, total: int, arrived: int) -> None:
+def _tell(told: Progress | None, before: int, total: int, arrived: int) -> None:
     """``arrived``: bytes of the newest file."""
     if told is not None:
         told("downloading", before + arrived, total)
@@ -295,7 +295,7 @@ def _fetch_blob(model: OnHub, file: File, blob: Path, told: Callable[[int], None
 
     disable_progress_bars()
     begun = blob.with_name(f"{file.etag}.incomplete")
-    with _Counted(begun, told) as arriving:
+    with _ProgressWriter(begun, told) as arriving:
         lock(arriving.fileno(), begun, wait=True)
         # Another process may have downloaded the file meanwhile.
         if blob.exists():
@@ -319,7 +319,7 @@ def _fetch_blob(model: OnHub, file: File, blob: Path, told: Callable[[int], None
         begun.rename(blob)
 
 
-class _Counted(io.BufferedWriter):
+class _ProgressWriter(io.BufferedWriter):
     """A file to which bytes are added, and which tells how many it has."""
 
     def __init__(self, path: Path, told: Callable[[int], None]) -> None:

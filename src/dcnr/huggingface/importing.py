@@ -12,9 +12,9 @@ import numpy as np
 
 from dcnr.errors import InvalidData, UsageError
 from dcnr.huggingface.common_fields import DROPOUT, check_common, unknown_fields
-from dcnr.huggingface.decoder import Decoder, build, shown_size
-from dcnr.huggingface.families import HEAD, Family, Tensor, family_of, tensors
-from dcnr.huggingface.fields import CONFIG, Fields
+from dcnr.huggingface.decoder import DecoderSpec, build, shown_size
+from dcnr.huggingface.families import HEAD, Family, TensorMap, family_of, tensors
+from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
 from dcnr.huggingface.small_files import (
     file_in,
@@ -25,7 +25,7 @@ from dcnr.huggingface.small_files import (
     some,
 )
 from dcnr.huggingface.tokenizer_files import read_tokenizer
-from dcnr.huggingface.weight_files import DTYPES, Array, Stored, stored_tensors
+from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, stored_tensors
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
 from dcnr.model.analysis import analyse
@@ -60,8 +60,8 @@ class Folder:
     """Fields of ``config.json`` that DCNR does not know, and therefore ignores."""
     remarks: tuple[str, ...]
     """What else a person should know, as sentences."""
-    _tensors: tuple[Tensor, ...] = field(repr=False)
-    _stored: Mapping[str, Stored] = field(repr=False)
+    _tensors: tuple[TensorMap, ...] = field(repr=False)
+    _stored: Mapping[str, FileTensor] = field(repr=False)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """Weight objects (:mod:`dcnr.session.state_format`), VNode by VNode. Raises :class:`InvalidData`."""
@@ -127,12 +127,12 @@ def read_pretrained(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Read:
+class _ParsedConfig:
     """What ``config.json`` says."""
 
     values: Mapping[str, Any]
     family: Family
-    decoder: Decoder
+    decoder: DecoderSpec
     context: int
     ignored: tuple[str, ...]
 
@@ -144,14 +144,14 @@ class _Read:
         return analyse(replace(made.definition, name=name))
 
 
-def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
+def _read_config(folder: Path, context: int | None, context_most: int) -> _ParsedConfig:
     path = file_in(folder, CONFIG)
     if not path.is_file():
         found = "a file" if folder.is_file() else f"no {CONFIG}" if folder.is_dir() else "no such folder"
         raise InvalidData(f"{folder}: found {found}, expected a folder in the format of transformers, with {CONFIG}")
     values = read_json(path)
     family = family_of(values)
-    fields: Fields = family.fields(values)
+    fields: ConfigFields = family.fields(values)
     decoder = family.read(fields)
     if context is not None and not 1 <= context <= decoder.positions:
         raise UsageError(
@@ -160,7 +160,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
         )
     context = context or min(decoder.positions, context_most)
     check_common(values, fields.known, context)
-    return _Read(
+    return _ParsedConfig(
         values=values,
         family=family,
         decoder=decoder.within(context),
@@ -169,7 +169,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Read:
     )
 
 
-def _is_tied(read: _Read, stored: Mapping[str, Stored]) -> bool:
+def _is_tied(read: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
     """Whether the head is the embedding. If the files have both, their values decide, as in ``transformers``."""
     embedding = next(tensors(read.family, read.decoder)).name
     one, other = stored.get(embedding), stored.get(f"{HEAD}.weight")
@@ -179,7 +179,7 @@ def _is_tied(read: _Read, stored: Mapping[str, Stored]) -> bool:
     return same and one.dtype in DTYPES and np.array_equal(one.read(), other.read())
 
 
-def _check(folder: Path, network: Network, expected: tuple[Tensor, ...], stored: Mapping[str, Stored]) -> None:
+def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
     """Whether the files have exactly the model's tensors. Raises :class:`InvalidData`."""
     missing = [tensor.name for tensor in expected if tensor.name not in stored]
     if missing:
@@ -202,7 +202,7 @@ def _check(folder: Path, network: Network, expected: tuple[Tensor, ...], stored:
             )
 
 
-def _shape(network: Network, tensor: Tensor) -> tuple[int, ...]:
+def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
     """In the file."""
     specs = {spec.name: spec for spec in network.vnodes[tensor.vnode].parameters}
     rest = specs[tensor.parts[0][0]].shape[1:]
@@ -210,7 +210,7 @@ def _shape(network: Network, tensor: Tensor) -> tuple[int, ...]:
     return shape[::-1] if tensor.transposed else shape
 
 
-def _parameters(parts: Iterator[Tensor], stored: Mapping[str, Stored]) -> dict[str, Array]:
+def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) -> dict[str, Array]:
     """The parameters of a VNode."""
     found: dict[str, dict[int, Array]] = {}
     for tensor in parts:

@@ -10,7 +10,7 @@ import hashlib
 from collections import Counter
 
 from dcnr.errors import InvalidNetwork
-from dcnr.huggingface.decoder import Decoder, Layer, Rope
+from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import Settings, flag, integer, number
@@ -23,7 +23,7 @@ _FREE = ("seq_len", "output_init_std")
 _COMMUTATIVE = ("add", "multiply")
 
 
-def described(network: Network) -> Decoder:
+def described(network: Network) -> DecoderSpec:
     """The decoder that ``network`` is, if it is one. Raises :class:`InvalidNetwork` if it lacks what every one has."""
     infos = [network.vnodes[vnode] for vnode in network.order]
 
@@ -45,7 +45,7 @@ def described(network: Network) -> Decoder:
     lengths = [info.settings["seq_len"] or info.inputs[0].shape[0] for info in infos if info.node.type == "attention"]
     learned = embedder.settings["position_encoding"] == "learned"
     head = network.vnodes[logits_of(network)]
-    return Decoder(
+    return DecoderSpec(
         vocab=integer(embedder.settings, "vocab_size"),
         dim=integer(embedder.settings, "dim"),
         positions=integer(embedder.settings, "seq_len") if learned else min(int(str(length)) for length in lengths),
@@ -70,7 +70,7 @@ def described(network: Network) -> Decoder:
     )
 
 
-def _layer(settings: Settings) -> Layer:
+def _layer(settings: Settings) -> LayerSpec:
     rope = None
     if settings["position_encoding"] == "rope":
         rope = Rope(theta=number(settings, "rope_theta"))
@@ -82,7 +82,7 @@ def _layer(settings: Settings) -> Layer:
                 original_len=int(str(settings["rope_original_len"] or 0)),
             )
     window = None if settings["window"] is None else integer(settings, "window")
-    return Layer(rope=rope, window=window, scale=number(settings, "scale"))
+    return LayerSpec(rope=rope, window=window, scale=number(settings, "scale"))
 
 
 def logits_of(network: Network) -> VNodeId:
@@ -102,7 +102,7 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
 
     Raises :class:`InvalidNetwork` with the first difference.
     """
-    ours, theirs = _Paths(network), _Paths(expected)
+    ours, theirs = _NodeDigests(network), _NodeDigests(expected)
     pairs = [(ours.source(logits_of(network)), theirs.source(logits_of(expected)))]
     found: dict[VNodeId, VNodeId] = {}
     while pairs:
@@ -126,7 +126,7 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
     return {other: one for other, one in found.items() if expected.vnodes[other].parameters}
 
 
-class _Paths:
+class _NodeDigests:
     """What each node computes, as a digest of its type, its settings and the digests of its sources."""
 
     def __init__(self, network: Network) -> None:
@@ -181,7 +181,7 @@ def _said(network: Network, info: VNodeInfo) -> tuple[str, ...]:
     return tuple(said)
 
 
-def _difference(ours: _Paths, one: VNodeId, theirs: _Paths, other: VNodeId) -> str:
+def _difference(ours: _NodeDigests, one: VNodeId, theirs: _NodeDigests, other: VNodeId) -> str:
     found, expected = ours.said(one), theirs.said(other)
     for mine, wanted in zip(found, expected, strict=False):
         if mine != wanted:

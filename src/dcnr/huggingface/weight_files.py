@@ -32,7 +32,7 @@ _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safeten
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
+class FileTensor:
     """Where a tensor is."""
 
     path: Path
@@ -50,9 +50,9 @@ class Stored:
             raise InvalidData(f"{self.path}: cannot be read: {error}") from error
 
 
-def stored_tensors(folder: Path) -> tuple[dict[str, Stored], int]:
+def stored_tensors(folder: Path) -> tuple[dict[str, FileTensor], int]:
     """All tensors of a folder's weights, and the size of their files in bytes. Raises :class:`InvalidData`."""
-    found: dict[str, Stored] = {}
+    found: dict[str, FileTensor] = {}
     paths = _paths(folder)
     for path in paths:
         found |= _tensors(path)
@@ -84,7 +84,7 @@ def _paths(folder: Path) -> list[Path]:
     return paths
 
 
-def _tensors(path: Path) -> dict[str, Stored]:
+def _tensors(path: Path) -> dict[str, FileTensor]:
     try:
         with path.open("rb") as file:
             begin = file.read(len(POINTER))
@@ -101,7 +101,7 @@ def _tensors(path: Path) -> dict[str, Stored]:
         ) from error
     header.pop("__metadata__", None)
     return {
-        name: Stored(
+        name: FileTensor(
             path=path, dtype=entry["dtype"], shape=tuple(entry["shape"]), first=start + entry["data_offsets"][0]
         )
         for name, entry in header.items()

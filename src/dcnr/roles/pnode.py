@@ -236,7 +236,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     from dcnr.compute.backend import TorchBackend
     from dcnr.compute.executor import TorchExecutor
     from dcnr.dataservice.pacer import Pacer
-    from dcnr.dataservice.snapshot_store import Shelf, WithholdingShelf
+    from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotStore
     from dcnr.inference.processes import PROGRAM, ServingProcesses
     from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member
     from dcnr.membership.identity import sign
@@ -267,7 +267,9 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     pace = Pace(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
     # A limit for everything includes the states.
     pacer = Pacer(options.upload_bytes_per_s) if options.up_bytes_per_s == math.inf else pace.up
-    shelf = (WithholdingShelf if WITHHELD in options.misbehave else Shelf)(folder, LIMITS, pacer, pace.down)
+    shelf = (WithholdingSnapshotStore if WITHHELD in options.misbehave else SnapshotStore)(
+        folder, LIMITS, pacer, pace.down
+    )
     http_proxy, bootstrap, member = options.http_proxy, options.bootstrap, None
     if options.invite is not None:
         from dcnr.roles.joining import Membership, presence

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.data.remote.circuit_breaker import FAILURES, Patience
+from dcnr.data.remote.circuit_breaker import FAILURES, CircuitBreaker
 from dcnr.errors import Unavailable
 
 LIMITS_HERE = replace(LIMITS, store_request_timeout_s=20.0, silent_server_s=60.0)
@@ -20,7 +20,7 @@ class Servers:
         self.now = 0.0
         self.delay_s = 20.0
         self.asked: list[str] = []
-        self.read = Patience(self._answer, LIMITS_HERE, lambda: self.now).read
+        self.read = CircuitBreaker(self._answer, LIMITS_HERE, lambda: self.now).read
 
     def _answer(self, uri: str, _size: int, _start: int, length: int) -> bytes:
         self.asked.append(uri)

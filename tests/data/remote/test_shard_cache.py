@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.data.remote.shard_cache import ShardFolder
+from dcnr.data.remote.shard_cache import ShardCache
 from dcnr.ids import Sha256
 
 NAMES = [Sha256(letter * 64) for letter in "abc"]
@@ -32,7 +32,7 @@ def names(path: Path) -> list[str]:
 
 
 def test_the_folder_for_shards_has_a_limit(tmp_path: Path) -> None:
-    folder = ShardFolder(tmp_path / "kept", 10)
+    folder = ShardCache(tmp_path / "kept", 10)
     names = [Sha256(letter * 64) for letter in "abc"]
     folder.keep(names[0], b"0123")
     folder.keep(names[1], b"4567")
@@ -45,7 +45,7 @@ def test_the_folder_for_shards_has_a_limit(tmp_path: Path) -> None:
 def test_the_folder_uses_a_share_of_the_free_space_only(tmp_path: Path) -> None:
     path = tmp_path / "kept"
     disk = Disk(path, 40)
-    folder = ShardFolder(path, 1000, 0.25, disk.free)
+    folder = ShardCache(path, 1000, 0.25, disk.free)
     for name in NAMES:
         folder.keep(name, b"0123")
     assert names(path) == NAMES[1:], "10 bytes are allowed"
@@ -68,7 +68,7 @@ def test_a_full_disk_gets_space_from_older_shards_and_has_no_incomplete_files(
     """The disk seems to have space, as with a quota."""
     path = tmp_path / "kept"
     disk = Disk(path, 10)
-    folder = ShardFolder(path, 1000, 1.0, lambda _: 1000)
+    folder = ShardCache(path, 1000, 1.0, lambda _: 1000)
     write = Path.write_bytes
 
     def write_bytes(file: Path, data: bytes) -> int:
@@ -91,14 +91,14 @@ def test_the_next_process_finds_shards_and_uses_no_damaged_one(tmp_path: Path) -
     path = tmp_path / "kept"
     contents = [b"0123", b"4567", b"89ab"]
     shards = {Sha256(hashlib.sha256(content).hexdigest()): content for content in contents}
-    before = ShardFolder(path, 100)
+    before = ShardCache(path, 100)
     for age, (name, content) in enumerate(shards.items()):
         assert before.keep(name, content)
         os.utime(path / name, (age, age))
     (path / f"{NAMES[0]}.part").write_bytes(b"01")
     _, damaged, newest = shards
     (path / damaged).write_bytes(b"4568")
-    after = ShardFolder(path, 10)
+    after = ShardCache(path, 10)
     assert names(path) == sorted([damaged, newest]), "10 bytes are allowed now"
     assert [after.read(name, 1, 2) for name in shards] == [None, None, b"9a"]
     after.keep(damaged, b"4567")

@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.data.remote.addresses import Permission
-from dcnr.data.remote.remote_file import UNKNOWN, Source
+from dcnr.data.remote.remote_file import UNKNOWN, RemoteFile
 from dcnr.data.remote.web import Web
 from dcnr.errors import CorruptObject, DCNRError, Refused, Unavailable, UsageError
 from tests.data.remote.web_server import WebServer, web_server
@@ -32,7 +32,7 @@ def reader(*hosts: str, silence_s: float = 20.0) -> Web:
     return Web(Permission(hosts=frozenset(hosts)), limits, at_home)
 
 
-def whole(source: Source) -> bytes:
+def whole(source: RemoteFile) -> bytes:
     return b"".join(source.chunks())
 
 
@@ -79,7 +79,7 @@ def test_a_silent_server_is_given_up(server: WebServer) -> None:
 
 
 @pytest.mark.parametrize("read", [whole, lambda source: source.read(0, 2000)], ids=["whole", "part"])
-def test_shortened_and_changed_files_are_errors(server: WebServer, read: Callable[[Source], bytes]) -> None:
+def test_shortened_and_changed_files_are_errors(server: WebServer, read: Callable[[RemoteFile], bytes]) -> None:
     source = reader(server.host).open(server.url("/data.bin"))
     server.cut["/data.bin"] = 1000
     with pytest.raises(Unavailable, match=r"1000 of|after 1000 bytes"):

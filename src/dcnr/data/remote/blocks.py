@@ -15,7 +15,7 @@ Read = Callable[[str, int, int, int], bytes]
 """(URI, size of the file, start, length): see :meth:`dcnr.data.remote.files.Sources.read`."""
 
 
-class Blocks:
+class BlockCache:
     """A cache of blocks, least recently used first out. May be used by several threads at once."""
 
     def __init__(self, read: Read, cache_bytes: int) -> None:
@@ -67,7 +67,7 @@ class Blocks:
 class BlockFile(io.RawIOBase):
     """A file elsewhere as a Python file, for libraries."""
 
-    def __init__(self, blocks: Blocks, file: OriginFile, block_bytes: int) -> None:
+    def __init__(self, blocks: BlockCache, file: OriginFile, block_bytes: int) -> None:
         self._blocks = blocks
         self._file = file
         self._block_bytes = block_bytes

@@ -16,7 +16,7 @@ from obstore import store as obstores
 from obstore.exceptions import BaseError, PermissionDeniedError, PreconditionError, UnauthenticatedError
 
 from dcnr.config import Limits
-from dcnr.data.remote.remote_file import CHUNK_BYTES, Source
+from dcnr.data.remote.remote_file import CHUNK_BYTES, RemoteFile
 from dcnr.errors import CorruptObject, DCNRError, Refused, Unavailable, UsageError
 
 _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
@@ -43,10 +43,10 @@ class Buckets:
         self._stores: dict[str, obstores.S3Store] = {}
         """Connections by bucket, which are used again."""
 
-    def open(self, uri: str) -> list[Source]:
+    def open(self, uri: str) -> list[RemoteFile]:
         """The object with this name, or else all objects below it, in the order of their names.
 
-        Raises :class:`UsageError` for an invalid URI, and the errors of :class:`Source`.
+        Raises :class:`UsageError` for an invalid URI, and the errors of :class:`RemoteFile`.
         """
         bucket, name = _parts(uri)
         store = self._connected(uri, bucket)
@@ -57,7 +57,7 @@ class Buckets:
                 pass  # It may be a folder.
             except (BaseError, OSError, ValueError) as error:
                 raise self._error(uri, error) from error
-        sources: list[Source] = []
+        sources: list[RemoteFile] = []
         try:
             for several in obstore.list(store, name or None):
                 for one in several:
@@ -72,7 +72,7 @@ class Buckets:
         return sorted(sources, key=lambda source: source.name)
 
     def read(self, uri: str, start: int, length: int) -> bytes:
-        """A range of the object with this name. Its errors are those of :class:`Source`."""
+        """A range of the object with this name. Its errors are those of :class:`RemoteFile`."""
         bucket, path = _parts(uri)
         return self._read(self._connected(uri, bucket), uri, path, {"range": (start, start + length)}, length)
 
@@ -108,7 +108,7 @@ class Buckets:
         except BaseError as error:
             raise self._error(uri, error) from error
 
-    def _source(self, store: obstores.S3Store, bucket: str, found: obstore.ObjectMeta, name: str) -> Source:
+    def _source(self, store: obstores.S3Store, bucket: str, found: obstore.ObjectMeta, name: str) -> RemoteFile:
         path, size = found["path"], found["size"]
         uri = f"s3://{bucket}/{quote(path)}"
 
@@ -122,7 +122,7 @@ class Buckets:
                 part = read(start, min(_PART_BYTES, size - start))
                 yield from (part[at : at + CHUNK_BYTES] for at in range(0, len(part), CHUNK_BYTES))
 
-        return Source(uri=uri, name=name, size=size, ranges=True, chunks=chunks, read=read)
+        return RemoteFile(uri=uri, name=name, size=size, ranges=True, chunks=chunks, read=read)
 
     def _error(self, uri: str, error: Exception) -> DCNRError:
         text = str(error).partition("\n\nDebug source:")[0]

@@ -24,7 +24,7 @@ class _Silence:
     until: float
 
 
-class Patience:
+class CircuitBreaker:
     """Reads parts of files, but not from a server that has just been silent. May be used by several threads at once."""
 
     def __init__(self, read: Read, limits: Limits, clock: Callable[[], float] = time.monotonic) -> None:

@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from dcnr.config import Limits
 from dcnr.data.remote.addresses import Permission
-from dcnr.data.remote.remote_file import UNKNOWN, Source
+from dcnr.data.remote.remote_file import UNKNOWN, RemoteFile
 from dcnr.data.remote.saved import belonging, below, check_selected, saved_files
 from dcnr.data.remote.splits import Splits, splits
 from dcnr.data.remote.web import Web, WebPage, shown
@@ -57,7 +57,7 @@ class Sources:
         self._buckets = buckets
         self._limits = limits
 
-    def open(self, uri: str) -> list[Source]:
+    def open(self, uri: str) -> list[RemoteFile]:
         """The files that a URI names. Raises :class:`NotInThisVersion` for an unknown scheme, and the errors of the
         servers (:class:`Web`, :class:`Buckets`)."""
         match urlsplit(uri).scheme.lower():
@@ -71,14 +71,14 @@ class Sources:
                     "file, a folder or a glob"
                 )
 
-    def _open_web(self, uri: str) -> list[Source]:
+    def _open_web(self, uri: str) -> list[RemoteFile]:
         """A file, or those of a saved dataset: web servers do not list folders, but the descriptions of a dataset name its files."""
         try:
             return [self._web.open(uri)]
         except (Refused, WebPage):
             parts = urlsplit(uri)
 
-            def opened(name: str) -> Source:
+            def opened(name: str) -> RemoteFile:
                 path = f"{parts.path.rstrip('/')}/{quote(name)}"
                 return self._web.open(parts._replace(path=path).geturl())
 
@@ -94,7 +94,7 @@ class Sources:
             return [replace(opened(file), name=name) for name, file in files.items()]
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
-        """A range of a file that others have named, and that had ``size`` bytes. Its errors are those of :class:`Source`.
+        """A range of a file that others have named, and that had ``size`` bytes. Its errors are those of :class:`RemoteFile`.
 
         The keys of this process are only used for buckets that were named at its start.
         """
@@ -181,7 +181,7 @@ class Sources:
             copies[source.name] = copy
         return layout, copies
 
-    def _check_size(self, uri: str, sources: Iterable[Source]) -> None:
+    def _check_size(self, uri: str, sources: Iterable[RemoteFile]) -> None:
         size = sum(max(0, source.size) for source in sources)
         if size > self._limits.source_bytes:
             raise InvalidData(f"{uri}: {mb(size)}, more than {mb(self._limits.source_bytes)}: add it in parts")
@@ -191,7 +191,7 @@ class Sources:
                 f"{uri}: {mb(size)}, but {tempfile.gettempdir()} has only {mb(free)} free: set TMPDIR to a folder with more"
             )
 
-    def _copied(self, source: Source, copy: Path) -> Iterator[int]:
+    def _copied(self, source: RemoteFile, copy: Path) -> Iterator[int]:
         """Copy a file, and yield the size of each part."""
         if source.size == 0:
             raise InvalidData(f"{source.uri}: empty")
@@ -208,7 +208,7 @@ class Sources:
                 yield len(chunk)
 
 
-def _content(source: Source) -> bytes:
+def _content(source: RemoteFile) -> bytes:
     """The description of a dataset. Raises :class:`InvalidData` if it is too large for one."""
     data = b""
     for chunk in source.chunks():

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from dcnr.config import LIMITS
-from dcnr.data.remote.blocks import Blocks
+from dcnr.data.remote.blocks import BlockCache
 from dcnr.data.remote.files import Files
 from dcnr.data.remote.tables import ShardMaker, runs
 from dcnr.dataservice.preparation import PreparedDataset
@@ -72,7 +72,7 @@ def _reproduced(manifest: Manifest, copies: Mapping[str, Path], bits: bytes) -> 
             return file.read(length)
 
     assert manifest.origin is not None
-    blocks = Blocks(read, LIMITS.shard_cache_bytes)
+    blocks = BlockCache(read, LIMITS.shard_cache_bytes)
     maker = ShardMaker(blocks, manifest.origin, bits, LIMITS)
     made: set[Sha256] = set()
     for run in runs(manifest):

@@ -11,7 +11,7 @@ CHUNK_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Source:
+class RemoteFile:
     """A file elsewhere. Both ways of reading block. Their errors name the URI and the cause:
     :class:`~dcnr.errors.Refused` by the server (403, 404), :class:`~dcnr.errors.CorruptObject` if the file has changed since
     it was opened, and :class:`~dcnr.errors.Unavailable` for everything that may pass, such as an answer that ends early."""

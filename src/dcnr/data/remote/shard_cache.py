@@ -28,7 +28,7 @@ def free_bytes(path: Path) -> int:
     return shutil.disk_usage(path).free
 
 
-class ShardFolder:
+class ShardCache:
     """Shards on disk, least recently used first out. May be used by several threads at once.
 
     The store may be on the same disk and needs its space more, so the folder shrinks with the free space.

@@ -23,9 +23,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.config import Limits
-from dcnr.data.remote.blocks import BlockFile, Blocks, Read
-from dcnr.data.remote.circuit_breaker import Patience, server_of
-from dcnr.data.remote.shard_cache import ShardFolder
+from dcnr.data.remote.blocks import BlockCache, BlockFile, Read
+from dcnr.data.remote.circuit_breaker import CircuitBreaker, server_of
+from dcnr.data.remote.shard_cache import ShardCache
 from dcnr.errors import CorruptObject, InvalidData, Refused, StoreUnavailable, Unavailable
 from dcnr.ids import Sha256
 from dcnr.session.dataset import Column, Manifest
@@ -57,9 +57,9 @@ class RemoteTables:
 
     def __init__(self, read: Read, held_out: HeldOut, folder: Path, limits: Limits) -> None:
         """``folder`` may have the shards of an earlier process, and nothing else."""
-        self._blocks = Blocks(Patience(read, limits).read, limits.shard_cache_bytes)
+        self._blocks = BlockCache(CircuitBreaker(read, limits).read, limits.shard_cache_bytes)
         self._held_out = held_out
-        self._kept = ShardFolder(folder, limits.table_cache_bytes, limits.table_cache_share)
+        self._kept = ShardCache(folder, limits.table_cache_bytes, limits.table_cache_share)
         self._limits = limits
         self._threads = ThreadPoolExecutor(limits.tables_at_once, "tables")
         """Their number limits the memory. They are separate, because they may wait for a server for long."""
@@ -134,7 +134,7 @@ class RemoteTables:
         await asyncio.to_thread(self._keep, maker, run, at, data)
         return data
 
-    def _keep(self, maker: ShardMaker, run: Sequence[Place], at: int, data: bytes) -> None:
+    def _keep(self, maker: ShardMaker, run: Sequence[ShardSpan], at: int, data: bytes) -> None:
         """Keep a shard and its neighbours. It comes last, because it is needed now."""
         for place, other in maker.neighbours(run, at, self._kept.has):
             if hashlib.sha256(other).hexdigest() != place.sha256 or not self._kept.keep(place.sha256, other):
@@ -173,7 +173,7 @@ class RemoteTables:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class ShardSpan:
     """Which rows of a split a shard has."""
 
     sha256: Sha256
@@ -183,13 +183,13 @@ class Place:
     count: int
 
 
-def runs(manifest: Manifest) -> Iterator[tuple[Place, ...]]:
+def runs(manifest: Manifest) -> Iterator[tuple[ShardSpan, ...]]:
     """The shards of each column and split, in order."""
     for name in ("train", "validation"):
         for column, shards in zip(manifest.stored, manifest.split(name).shards, strict=True):
             starts = accumulate((shard.count for shard in shards), initial=0)
             yield tuple(
-                Place(sha256=shard.sha256, split=name, column=column, first=first, count=shard.count)
+                ShardSpan(sha256=shard.sha256, split=name, column=column, first=first, count=shard.count)
                 for shard, first in zip(shards, starts, strict=False)
             )
 
@@ -197,7 +197,7 @@ def runs(manifest: Manifest) -> Iterator[tuple[Place, ...]]:
 class ShardMaker:
     """Makes the bytes of shards, whose hashes are not checked. What was read for one is kept for its neighbours."""
 
-    def __init__(self, blocks: Blocks, origin: Origin, bits: bytes, limits: Limits) -> None:
+    def __init__(self, blocks: BlockCache, origin: Origin, bits: bytes, limits: Limits) -> None:
         """``bits``: the object ``origin.held_out``, empty if there is none."""
         self._blocks = blocks
         self._origin = origin
@@ -206,8 +206,8 @@ class ShardMaker:
         self._groups: dict[tuple[str, int], NDArray[np.generic]] = {}
         """Row groups of the column that was read last, by file and first row: ``table_chunk_bytes`` of them."""
 
-    def make(self, place: Place) -> bytes:
-        """Raises :class:`InvalidData` if the files do not have this column, and the errors of :class:`Blocks`."""
+    def make(self, place: ShardSpan) -> bytes:
+        """Raises :class:`InvalidData` if the files do not have this column, and the errors of :class:`BlockCache`."""
         self._groups = {}
         data = self._cut(place, self._read)
         if data is None:
@@ -216,8 +216,8 @@ class ShardMaker:
         return data
 
     def neighbours(
-        self, run: Sequence[Place], at: int, known: Callable[[Sha256], bool]
-    ) -> Iterator[tuple[Place, bytes]]:
+        self, run: Sequence[ShardSpan], at: int, known: Callable[[Sha256], bool]
+    ) -> Iterator[tuple[ShardSpan, bytes]]:
         """Those of ``run[at]``, which was made last, that need nothing else from the files. ``known`` ones are left out."""
         here = sum(map(len, self._groups.values()))
         for side in (range(at + 1, len(run)), range(at - 1, -1, -1)):
@@ -234,7 +234,9 @@ class ShardMaker:
                 yield place, data
 
     def _cut(
-        self, place: Place, read: Callable[[OriginFile, Column, int, int], Iterator[tuple[int, NDArray[np.generic]]]]
+        self,
+        place: ShardSpan,
+        read: Callable[[OriginFile, Column, int, int], Iterator[tuple[int, NDArray[np.generic]]]],
     ) -> bytes | None:
         """``None`` if ``read`` does not have all rows. It returns row groups with the number of their first row."""
         if self._bits:
@@ -269,7 +271,7 @@ class ShardMaker:
                 yield first, group
 
 
-def read_some(blocks: Blocks, origin: Origin, column: Column, limits: Limits) -> None:
+def read_some(blocks: BlockCache, origin: Origin, column: Column, limits: Limits) -> None:
     """Read the first row group of a column. Raises the errors of :meth:`ShardMaker.make`."""
     file = origin.train[0]
     for _ in _row_groups(BlockFile(blocks, file, origin.block_bytes), file, column, 0, 1, limits):

@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
 from dcnr.config import Limits
 from dcnr.data.remote.addresses import PORTS, Permission
-from dcnr.data.remote.remote_file import CHUNK_BYTES, UNKNOWN, Source
+from dcnr.data.remote.remote_file import CHUNK_BYTES, UNKNOWN, RemoteFile
 from dcnr.errors import CorruptObject, Refused, Unavailable, UsageError
 
 _REDIRECTS = (301, 302, 303, 307, 308)
@@ -62,7 +62,7 @@ class Web:
         self._limits = limits
         self._resolve = resolve
 
-    def open(self, uri: str) -> Source:
+    def open(self, uri: str) -> RemoteFile:
         """Ask for the size of a file. Raises :class:`UsageError` for an invalid URI, :class:`Refused` for a host that is not
         allowed and for a file that the server refuses, and :class:`Unavailable` if it cannot be read now. All name the cause."""
         where = shown(uri)
@@ -81,10 +81,10 @@ class Web:
         def read(start: int, length: int) -> bytes:
             return self.read(uri, size, start, length)
 
-        return Source(uri=where, name=name, size=size, ranges=ranges, chunks=chunks, read=read)
+        return RemoteFile(uri=where, name=name, size=size, ranges=ranges, chunks=chunks, read=read)
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
-        """A range of a file that had ``size`` bytes. See :class:`Source`."""
+        """A range of a file that had ``size`` bytes. See :class:`RemoteFile`."""
         where = shown(uri)
         with self._requested(uri, {"Range": f"bytes={start}-{start + length - 1}"}) as answer:
             found = _RANGE.fullmatch(answer.headers.get("Content-Range", ""))

@@ -35,7 +35,7 @@ _WHOLE_CHARACTERS = frozenset("0123456789+- ")
 _REAL_CHARACTERS = _WHOLE_CHARACTERS | frozenset(".eE")
 _FLOAT32_MOST = float(np.finfo(np.float32).max)
 
-Found = tuple[int, str]
+Cell = tuple[int, str]
 """A cell: its line (0 = not known) and its text."""
 
 
@@ -70,7 +70,7 @@ class Cells:
         """Whether there are numbers of a thousand or more without a separator."""
         self.repeats_name = False
         """Whether a cell contains the name of the column."""
-        self._first: dict[str, Found] = {}
+        self._first: dict[str, Cell] = {}
         """The first cell of a kind, for messages."""
 
     # --- reading -------------------------------------------------------------------------------------------
@@ -143,7 +143,7 @@ class Cells:
     def _check_digits(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
         """Remember the first whole numbers that lose digits as float32 or float64, and the first numbers beyond them."""
 
-        def cell(position: int) -> Found:
+        def cell(position: int) -> Cell:
             return lines[position] if lines else 0, text_of(position).strip()
 
         for position in map(int, np.flatnonzero(np.abs(values) > _FLOAT32_MOST)):
@@ -279,7 +279,7 @@ class Cells:
         if not missing_allowed and (found := self._first.get("missing")):
             raise self._error(found, f"expected a number, but the value is missing: {MISSING_REMEDY}")
 
-    def rounded(self, dtype: str) -> Found | None:
+    def rounded(self, dtype: str) -> Cell | None:
         """The first whole number that ``dtype`` does not represent exactly."""
         if found := self._first.get(f"rounded {dtype}"):
             return found
@@ -307,11 +307,11 @@ class Cells:
             return np.zeros(0, dtype=dtype)
         return np.concatenate([piece.astype(dtype, copy=False) for piece in pieces])
 
-    def _place(self, found: Found) -> str:
+    def _place(self, found: Cell) -> str:
         line = f"line {found[0]}, " if found[0] else ""
         return f"{self._path}: {line}column {self._name!r}"
 
-    def _error(self, found: Found, expected: str) -> InvalidData:
+    def _error(self, found: Cell, expected: str) -> InvalidData:
         return InvalidData(f"{self._place(found)}: found {found[1]!r}, {expected}")
 
 
@@ -323,7 +323,7 @@ class Labels:
         self._name = name
         self._numbers: dict[str, int] = {}
         self._pieces: list[NDArray[np.int64]] = []
-        self._first: dict[str, Found] = {}
+        self._first: dict[str, Cell] = {}
         """The first cell without a label, and the first one that has the name of the column."""
 
     def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
@@ -357,5 +357,5 @@ class Labels:
                 "the table, write the columns' names above it; if the names are repeated, remove that line"
             )
 
-    def _place(self, found: Found) -> str:
+    def _place(self, found: Cell) -> str:
         return self._where.format(f"line {found[0]}, " if found[0] else "")

@@ -12,7 +12,7 @@ _MESSAGES = (("role", "content"), ("from", "value"))
 _UNPACKED = {".gz": "gzip -dc", ".bz2": "bzip2 -dc", ".xz": "xz -dc", ".zst": "zstd -dc"}
 
 
-def told_of_chat(path: Path, record: Mapping[str, object], field: str, is_array: bool = False) -> str:
+def chat_advice(path: Path, record: Mapping[str, object], field: str, is_array: bool = False) -> str:
     """What a record of the file is, with a command for the shell, if it has a chat, in ``field`` or another one; else ''.
 
     ``is_array``: the file has one JSON array, not a record on each line.

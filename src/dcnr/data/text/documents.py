@@ -23,7 +23,7 @@ from typing import IO, Any
 from zstandard import ZstdError
 
 from dcnr.data.text import json_array
-from dcnr.data.text.chats import told_of_chat
+from dcnr.data.text.chats import chat_advice
 from dcnr.data.text.sniffing import has_control, other_kind, structure, unmarked
 from dcnr.data.text.zstd_reader import ZstdReader
 from dcnr.dataservice.file_kinds import DATA, MARKUP, common_kind, kind_of
@@ -67,7 +67,7 @@ _DECODERS: dict[str, Callable[[bytes, str, bool], tuple[str, int]]] = {
     "utf-32-be": codecs.utf_32_be_decode,
 }
 
-Piece = tuple[str, bool]
+Chunk = tuple[str, bool]
 """A piece of a document, and whether it is the last one."""
 
 
@@ -129,7 +129,7 @@ class Corpus:
         kind = kind_of(self.files[0])
         return "text" if kind == "text" else f"text, from the field {self.text_field or TEXT_FIELD!r} of {kind}"
 
-    def pieces(self) -> Iterator[Piece]:
+    def pieces(self) -> Iterator[Chunk]:
         """The documents in the order of the files, without empty ones.
 
         Raises :class:`Unreadable` for a file that is not text, and :class:`InvalidData` for what is wrong in a record. Both name the
@@ -163,7 +163,7 @@ class Corpus:
 
     # --- text ----------------------------------------------------------------------------------------------
 
-    def _text(self, path: Path) -> Generator[Piece]:
+    def _text(self, path: Path) -> Generator[Chunk]:
         waiting = ""
         for text in self._decoded(path):
             if path == self.files[0] and not waiting:
@@ -216,7 +216,7 @@ class Corpus:
 
     # --- records -------------------------------------------------------------------------------------------
 
-    def _records(self, path: Path) -> Generator[Piece]:
+    def _records(self, path: Path) -> Generator[Chunk]:
         """The text of the records in a JSON Lines file, or in a JSON array, which people give the same extension."""
         texts = self._decoded(path)
         first = next(texts).removeprefix("\ufeff")
@@ -229,7 +229,7 @@ class Corpus:
                 found = json.dumps(record, ensure_ascii=False)[:40]
                 raise InvalidData(f"{where}: found {found!r}, expected a JSON object with a field {wanted!r}")
             field = spelled(wanted, record)
-            if not isinstance(record.get(field), str) and (told := told_of_chat(path, record, field, is_array)):
+            if not isinstance(record.get(field), str) and (told := chat_advice(path, record, field, is_array)):
                 raise InvalidData(f"{where}: {told}")
             if field not in record:
                 raise InvalidData(f"{where}: {_no_field(field, list(record))}; tables are read from csv and parquet")
@@ -263,7 +263,7 @@ class Corpus:
                 line = others[-1]
         yield line
 
-    def _parquet(self, path: Path) -> Generator[Piece]:
+    def _parquet(self, path: Path) -> Generator[Chunk]:
         try:
             import pyarrow
             from pyarrow import parquet
@@ -289,7 +289,7 @@ class Corpus:
         except (pyarrow.ArrowException, OSError) as error:
             raise InvalidData(f"{path}: cannot be read: {error}") from error
 
-    def _of_record(self, where: str, field: str, text: object) -> Iterator[Piece]:
+    def _of_record(self, where: str, field: str, text: object) -> Iterator[Chunk]:
         if text is None:
             raise InvalidData(
                 f'{where}: field {field!r} is null, expected text: remove such records, or write "" there'

@@ -11,7 +11,7 @@ from itertools import chain
 
 import numpy as np
 
-from dcnr.data.text.documents import PIECE_CHARACTERS, Piece
+from dcnr.data.text.documents import PIECE_CHARACTERS, Chunk
 from dcnr.data.text.tokenizer import Tokenizer, Tokens, Unsuitable
 from dcnr.data.text.workers import workers
 
@@ -25,7 +25,7 @@ CUTS_TRIED = 16
 _CUTS = re.compile(r"(?<=[^\W\d_])(?=\s)|(?<=\S\n)(?=\S)|(?<=[^\w\s])(?=[^\W\d_])")
 """After a word, at the beginning of a line, and between punctuation and a word."""
 
-Part = tuple[str, bool, bool]
+Span = tuple[str, bool, bool]
 """Text, whether it begins its document, and whether it ends it."""
 
 
@@ -40,7 +40,7 @@ class Encoded:
     changed: int
 
 
-def encode(pieces: Iterable[Piece], tokenizer: Tokenizer, lossy: bool, scheduler: str = "") -> Iterator[Encoded]:
+def encode(pieces: Iterable[Chunk], tokenizer: Tokenizer, lossy: bool, scheduler: str = "") -> Iterator[Encoded]:
     """The tokens of a corpus in its order. ``scheduler``: see :func:`~dcnr.data.text.workers.workers`.
 
     Raises :class:`Unsuitable` if decoding them does not give exactly the same text, unless ``lossy``.
@@ -60,9 +60,9 @@ def encode(pieces: Iterable[Piece], tokenizer: Tokenizer, lossy: bool, scheduler
                 future.cancel()
 
 
-def _batches(parts: Iterable[Part]) -> Iterator[list[Part]]:
+def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
     """Lists of parts with about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes of memory per token."""
-    batch: list[Part] = []
+    batch: list[Span] = []
     size = 0
     for part in parts:
         batch.append(part)
@@ -74,7 +74,7 @@ def _batches(parts: Iterable[Part]) -> Iterator[list[Part]]:
         yield batch
 
 
-def _parts(pieces: Iterable[Piece], tokenizer: Tokenizer) -> Iterator[Part]:
+def _parts(pieces: Iterable[Chunk], tokenizer: Tokenizer) -> Iterator[Span]:
     """Divide long documents where that does not change their tokens."""
     text = ""
     begins = True
@@ -104,7 +104,7 @@ def _place(text: str, tokenizer: Tokenizer) -> int:
     return 0
 
 
-def _encode(batch: list[Part], tokenizer: Tokenizer, lossy: bool) -> Encoded:
+def _encode(batch: list[Span], tokenizer: Tokenizer, lossy: bool) -> Encoded:
     text_bytes = changed = 0
     if tokenizer.is_bytes:
         # Without merges, do not use the library, which needs 100 bytes per token.

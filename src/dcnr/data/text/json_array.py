@@ -24,7 +24,7 @@ def elements(path: Path, texts: Iterator[str], element_bytes_most: int) -> Itera
 
     Further arrays may follow, as in files that were concatenated. Raises :class:`InvalidData`.
     """
-    stream = _Stream(path, texts, element_bytes_most)
+    stream = _ArrayScanner(path, texts, element_bytes_most)
     while stream.peek():
         stream.take("[", "the end of the file after the JSON array")
         while stream.peek() != "]":
@@ -34,7 +34,7 @@ def elements(path: Path, texts: Iterator[str], element_bytes_most: int) -> Itera
         stream.take("]", "']'")
 
 
-class _Stream:
+class _ArrayScanner:
     """The unread part of a text, of which only the beginning is in memory."""
 
     def __init__(self, path: Path, texts: Iterator[str], bytes_most: int) -> None:

@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 
 from dcnr.config import LIMITS
-from dcnr.data.text.documents import Corpus, Piece, Unreadable
+from dcnr.data.text.documents import Chunk, Corpus, Unreadable
 from dcnr.data.text.encoding import encode
 from dcnr.data.text.files import data_files, default_name
-from dcnr.data.text.splitting import Division, Survey, survey
+from dcnr.data.text.splitting import CorpusScan, HoldOut, survey
 from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
 from dcnr.data.text.tokenizer import (
     BYTE_TOKENS,
@@ -242,8 +242,8 @@ def _check_size(described: str, size: int, encoder: Tokenizer | None) -> None:
 
 def _write(
     corpus: Corpus,
-    found: Survey,
-    division: Division,
+    found: CorpusScan,
+    division: HoldOut,
     encoder: Tokenizer,
     separator: int | None,
     lossy: bool,
@@ -263,7 +263,7 @@ def _write(
     coming: deque[int] = deque()
     """The sides of the next documents."""
 
-    def noted(pieces: Iterable[Piece]) -> Iterator[Piece]:
+    def noted(pieces: Iterable[Chunk]) -> Iterator[Chunk]:
         begins = True
         for (text, last), side in division.apply(pieces):
             if begins:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from dcnr.data.text.documents import Piece
+from dcnr.data.text.documents import Chunk
 
 DRAWS = 10_000
 """Documents are divided by this many values of their hashes."""
@@ -36,7 +36,7 @@ def draw_of(piece: bytes) -> tuple[int, int]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Division:
+class HoldOut:
     """Which text is validation data."""
 
     held: NDArray[np.bool_]
@@ -45,7 +45,7 @@ class Division:
     """The end of documents with this draw is, after about ``kept`` bytes; -1 = none is cut."""
     kept: int = 0
 
-    def apply(self, pieces: Iterable[Piece]) -> Iterator[tuple[Piece, int]]:
+    def apply(self, pieces: Iterable[Chunk]) -> Iterator[tuple[Chunk, int]]:
         """The pieces of a corpus with their sides (1 = validation). What is cut becomes two documents."""
         draw, passed = -1, 0
         for text, last in pieces:
@@ -77,7 +77,7 @@ def _place(text: str, wanted: int) -> int:
 
 
 @dataclass(slots=True, kw_only=True)
-class Survey:
+class CorpusScan:
     documents: int
     text_bytes: int
     """As UTF-8, without the line ends between documents."""
@@ -91,7 +91,7 @@ class Survey:
     """Pieces of all documents alike, in an order that does not depend on their places."""
     beginning: str
 
-    def divide(self, split: float) -> Division:
+    def divide(self, split: float) -> HoldOut:
         """Hold out whole documents with about ``split`` of all bytes, or the end of the largest one.
 
         If there are documents with different draws, each side gets some text.
@@ -99,7 +99,7 @@ class Survey:
         chosen = np.zeros(DRAWS, dtype=np.bool_)
         found = np.flatnonzero(self.sizes)
         if split == 0.0 or self.documents < 2:
-            return Division(held=chosen)
+            return HoldOut(held=chosen)
         wanted = max(split * self.text_bytes, min(VALIDATION_BYTES_MIN, self.text_bytes / 4))
         held = 0
         for draw in found:
@@ -113,19 +113,19 @@ class Survey:
             chosen[smallest] = False
             held -= self.sizes[smallest]
         if held >= wanted / 2:
-            return Division(held=chosen)
+            return HoldOut(held=chosen)
         # What was not chosen is larger than what is wanted. Equal documents are cut at the same place.
         cut = int(self.sizes.argmax())
         part = wanted / self.counts[cut]
         if part >= CUT_BYTES_MIN:
             kept = int(self.sizes[cut] / self.counts[cut] - part)
-            return Division(held=np.zeros(DRAWS, dtype=np.bool_), cut=cut, kept=kept)
+            return HoldOut(held=np.zeros(DRAWS, dtype=np.bool_), cut=cut, kept=kept)
         if not held and len(found) > 1:
             chosen[found[np.abs(self.sizes[found] - wanted).argmin()]] = True
-        return Division(held=chosen)
+        return HoldOut(held=chosen)
 
 
-def survey(pieces: Iterable[Piece], sample_bytes: int, passed: Callable[[], None]) -> Survey:
+def survey(pieces: Iterable[Chunk], sample_bytes: int, passed: Callable[[], None]) -> CorpusScan:
     """Read a corpus once. The sample has at least ``sample_bytes``, if the corpus has. ``passed`` is called now and then."""
     digest = hashlib.sha256()
     sizes, counts = np.zeros(DRAWS, dtype=np.int64), np.zeros(DRAWS, dtype=np.int64)
@@ -161,7 +161,7 @@ def survey(pieces: Iterable[Piece], sample_bytes: int, passed: Callable[[], None
                 sampled -= highest[3]
         if number % 256 == 0:
             passed()
-    return Survey(
+    return CorpusScan(
         documents=documents,
         text_bytes=text_bytes,
         sha256=digest.hexdigest(),

@@ -26,7 +26,7 @@ from dcnr.cli.show.output import warn
 from dcnr.errors import ComputeError, UsageError
 
 if TYPE_CHECKING:
-    from dcnr.huggingface.decoder import Decoder
+    from dcnr.huggingface.decoder import DecoderSpec
 
 THREADS: Final = 2
 ANSWERS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
@@ -168,7 +168,7 @@ def _speed(program: Program, text: list[int], count: int) -> float:
 class Own:
     """The decoder of a PNode."""
 
-    def __init__(self, model: Decoder, context: int) -> None:
+    def __init__(self, model: DecoderSpec, context: int) -> None:
         import torch
 
         from dcnr.huggingface.decoder import build
@@ -187,7 +187,7 @@ class Own:
             for vnode, info in network.vnodes.items()
             for spec in info.parameters
         }
-        self._decoder = decoder.Decoder(network, weights, slots=max(ANSWERS))
+        self._decoder = decoder.DecoderSpec(network, weights, slots=max(ANSWERS))
 
     def read(self, text: list[int]) -> None:
         for slot in range(max(ANSWERS)):
@@ -255,7 +255,7 @@ class Transformers:
 class LlamaCpp:
     """Its server within this process, with weights in Q8_0."""
 
-    def __init__(self, model: Decoder, context: int) -> None:
+    def __init__(self, model: DecoderSpec, context: int) -> None:
         library = importlib.import_module("xllamacpp")
         options = library.CommonParams()
         options.n_parallel = max(ANSWERS)
@@ -293,7 +293,7 @@ class LlamaCpp:
         return ends[count - 1 :: count]
 
 
-def write_gguf(path: Path, model: Decoder) -> None:
+def write_gguf(path: Path, model: DecoderSpec) -> None:
     """A file for llama.cpp with random weights, in the form of GPT-2 or Llama. The embedding is also the head."""
     import numpy as np
 
