@@ -79,9 +79,9 @@ class Contributor:
         self._ids = ids
         self._limits = limits
         self._out = out
-        self.flows = flows
+        self._flows = flows
         self._now = now
-        self.identity = identity
+        self._identity = identity
         self._work: m.Work | None = None
         """The newest one, of any step."""
         self._rounds: dict[int, Round] = {}
@@ -89,7 +89,7 @@ class Contributor:
         self._loading = False
         self._reading: tuple[Sha256, ...] = ()
         """Slices of the weights that the process is loading, which stay in the home until it has done so."""
-        self.news = False
+        self._report_due = False
         """The owner has to hear something."""
         self._reads: dict[int, Callable[[Event], None]] = {}
         self.exchanging = Exchanging(self, ids, out, Flows(beside=flows), limits.sent_at_once)
@@ -144,11 +144,11 @@ class Contributor:
         for each in self._rounds.values():
             each.work = None if self._work is None else each.work
             if ticket.instance != self.ticket.instance:
-                each.forget()
+                each.forget(self.process)
             each.repeat_everything()
-        self.ticket, self.news = ticket, True
+        self.ticket = ticket
         self._out.append(Admit(session=tasks.shared(ticket.session), token=ticket.token))
-        self.go_on()
+        self.go_on(report=True)
 
     def work(self, message: m.Work) -> None:
         count, step = self.microbatches, message.step
@@ -160,19 +160,22 @@ class Contributor:
         for each in list(self._rounds.values()):
             other = each.step == step and each.version != message.version
             if other or abs(each.step - step) > self.record.recipe.delay:
-                each.forget()  # The session may return to these weights before the process has others.
+                each.forget(self.process)  # The session may return to these weights before the process has others.
                 self._rounds.pop(each.step).end()
                 self._settle(step - self.record.recipe.delay - 1)  # After a rollback, `each` may be a later step.
         if step not in self._rounds:
-            rounds = self._rounds | {step: Round(self, step, message.version, self._out)}
-            self._rounds = dict(sorted(rounds.items()))
-        self._work, self.news = message, True
+            definition = self.network.definition
+            new = Round(
+                step, message.version, self, definition, self._identity, self.exchanging, self._flows, self._out
+            )
+            self._rounds = dict(sorted((self._rounds | {step: new}).items()))
+        self._work = message
         self._rounds[step].follow(message, compute, repeat)
-        self.go_on()
+        self.go_on(report=True)
 
     def _tell(self) -> None:
         """Tell the owner everything that it does not know."""
-        self.news = False
+        self._report_due = False
         self.tell_at = Instant(self._now() + self._limits.contribution_interval_s)
         message = m.Contribution(
             session=self.ticket.session,
@@ -191,8 +194,7 @@ class Contributor:
         if self.tell_at is not None and self.tell_at <= now:
             self.tell_at = None
             if self._work is not None:
-                self.news = True
-                self.go_on()
+                self.go_on(report=True)
 
     # --- the process ----------------------------------------------------------------------------------------
 
@@ -208,7 +210,7 @@ class Contributor:
             self.end(reason or "this machine needs its process for something else")
 
     def _clear(self) -> None:
-        self.flows.stop()
+        self._flows.stop()
         self.exchanging.stop()
         self._reads = {}
         self._loading, self._reading = False, ()
@@ -219,7 +221,7 @@ class Contributor:
 
     def _settle(self, step: int | None) -> None:
         """Delete the rows that were kept as evidence, up to a step."""
-        if self.identity is not None:
+        if self._identity is not None:
             self._out.append(Settle(session=tasks.shared(self.ticket.session), step=step))
 
     def end(self, reason: str = "") -> None:
@@ -228,7 +230,7 @@ class Contributor:
         if self.updates:
             # The process and the home stay as they are, and it may compute the same microbatches again.
             for each in self._rounds.values():
-                each.forget()
+                each.forget(self.process)
         else:
             if self.process is not None:
                 self._processes.end()
@@ -243,11 +245,12 @@ class Contributor:
 
     # --- what is missing ------------------------------------------------------------------------------------
 
-    def go_on(self) -> None:
+    def go_on(self, *, report: bool = False) -> None:
         """Begin what is wanted and not there."""
+        self._report_due |= report
         if self._work is not None and not self.refusal:
             self._advance(self._work)
-        if self.news and not self.refusal:
+        if self._report_due and not self.refusal:
             self._tell()
 
     def _advance(self, work: m.Work) -> None:
@@ -263,16 +266,20 @@ class Contributor:
         rounds = (each for each in self._rounds.values() if each.step > process.step or each.work is work)
         wanted = ((each, number) for each in rounds for number in each.open())
         for each, number in islice(wanted, self.threads + self._limits.contributed_ahead) if process.columns else ():
-            each.read(number)
+            each.read(number, self._fetch_examples)
         self.exchanging.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
         if not self._loading and self._next_weights(process) is not None:
             self._loading = True
-            self.flows.start(self._load(process))
+            self._flows.start(self._load(process))
         begins = True  # The older step comes first.
         for each in self._rounds.values():
             if each.work is not None and process.computes(each.step, each.version):
                 each.add(process, each.work)
-                begins = begins and each.compute(process, each.work)
+                if begins and each.open():
+                    begins = each.compute(process, each.work, self.threads)
+                    self._report_due |= (
+                        begins  # The step's last microbatch has started, so the owner should assign more.
+                    )
 
     def _next_weights(self, process: Process) -> m.Weights | None:
         """The next ones on the way to the newest weights, if their slices have arrived."""
@@ -289,7 +296,7 @@ class Contributor:
             earlier = None
             if weights.complete:
                 for each in self._rounds.values():
-                    each.forget()
+                    each.forget(self.process)
                 opened: tasks.Opened = await process.change(
                     tasks.Open(
                         session=self.ticket.session,
@@ -302,13 +309,13 @@ class Contributor:
                 earlier = opened.earlier
             else:
                 await process.change(tasks.ApplyUpdate(step=weights.step, slices=slices))
-            self.news = True
+            self._report_due = True
             process.has(weights.version, weights.step, earlier)
         self._loading, self._reading = False, ()
 
     # --- rows -----------------------------------------------------------------------------------------------
 
-    def read(self, work: m.Work, microbatch: int, then: Callable[[tuple[TensorRef, ...]], None]) -> None:
+    def _fetch_examples(self, work: m.Work, microbatch: int, then: Callable[[tuple[TensorRef, ...]], None]) -> None:
         """Get the rows of a microbatch."""
         record, recipe, process = self.record, self.record.recipe, self.process
         assert process is not None

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from dcnr.flow import Flows
 from dcnr.ids import PeerId, Sha256
 from dcnr.machine import Effect, Release, Retain, TensorRef
+from dcnr.model.graph import Definition
 from dcnr.pnode.data_parallel import tasks
+from dcnr.pnode.data_parallel.exchange import Exchanging
 from dcnr.pnode.data_parallel.worker_process import Process
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import ranges
 from dcnr.trust.sums import SUM, SumReceipt, signable
 
-if TYPE_CHECKING:
-    from dcnr.pnode.data_parallel.contributor import Contributor
+
+class StepListener(Protocol):
+    """Receives the progress of the steps of a contributor."""
+
+    computed: int
+
+    def go_on(self, *, report: bool = False) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,8 +51,19 @@ class _Sum:
 class Round:
     """The microbatches of ``step`` with the weights ``version``. Effects are appended to ``out``."""
 
-    def __init__(self, contributor: Contributor, step: int, version: str, out: list[Effect]) -> None:
-        self._contributor, self._out = contributor, out
+    def __init__(
+        self,
+        step: int,
+        version: str,
+        listener: StepListener,
+        definition: Definition,
+        identity: Identity | None,
+        exchange: Exchanging,
+        flows: Flows,
+        out: list[Effect],
+    ) -> None:
+        self._listener, self._definition, self._identity = listener, definition, identity
+        self._exchange, self._flows, self._out = exchange, flows, out
         self.step, self.version = step, version
         self.work: m.Work | None = None
         """The newest one of this owner and placement."""
@@ -101,9 +120,8 @@ class Round:
 
     # --- forgetting -----------------------------------------------------------------------------------------
 
-    def forget(self, microbatches: Iterable[int] | None = None) -> None:
+    def forget(self, process: Process | None, microbatches: Iterable[int] | None = None) -> None:
         """As if they had never been computed; ``None`` = all."""
-        process = self._contributor.process
         forgotten = set(self._begun if microbatches is None else microbatches)
         if not forgotten:
             return
@@ -127,45 +145,41 @@ class Round:
         """The microbatches that are wanted and have not begun."""
         return [] if self.work is None else [number for number in self._wanted if number not in self._begun]
 
-    def read(self, number: int) -> None:
+    def read(self, number: int, fetch: Callable[[m.Work, int, Callable[[tuple[TensorRef, ...]], None]], None]) -> None:
         """Get the rows of one of them, also while the weights are on their way."""
 
         def arrived(tensors: tuple[TensorRef, ...]) -> None:
             if number in self._rows:
                 self._rows[number] = tensors
-                self._contributor.go_on()
+                self._listener.go_on()
             else:
                 self._out.append(Release(handles=tuple(tensor.handle for tensor in tensors)))
 
         if number not in self._rows and self.work is not None:
             self._rows[number] = None
-            self._contributor.read(self.work, number, arrived)
+            fetch(self.work, number, arrived)
 
-    def compute(self, process: Process, work: m.Work) -> bool:
+    def compute(self, process: Process, work: m.Work, threads: int) -> bool:
         """Begin what is possible. ``True`` = that was everything."""
-        wanted = self.open()
-        for number in wanted:
+        for number in self.open():
             rows = self._rows.get(number)
-            if rows is None or not process.free(self._contributor.threads):
+            if rows is None or not process.free(threads):
                 return False
             del self._rows[number]
             self._begin(process, work, number, rows)
-            # Its last microbatch has begun, so the owner should think of more.
-            self._contributor.news |= number == wanted[-1]
         return True
 
     def _begin(self, process: Process, work: m.Work, number: int, rows: tuple[TensorRef, ...]) -> None:
-        contributor = self._contributor
         self._begun.add(number)
         self._hashes[number] = tuple(Sha256(column.digest or "") for column in rows)
-        if contributor.identity is not None:
+        if self._identity is not None:
             # As evidence of a wrong sum. Any microbatch may become part of an audit while it is being computed.
             self._out += (Retain(session=tasks.shared(work.session), step=work.step, tensor=each) for each in rows)
 
         def finished(result: tasks.MicrobatchDone) -> None:
-            contributor.computed += 1
-            if number in self._begun and number not in self._computed:
-                squares, metrics = dict(result.squares), contributor.network.definition.metrics
+            self._listener.computed += 1
+            if new := number in self._begun and number not in self._computed:
+                squares, metrics = dict(result.squares), self._definition.metrics
                 self._computed[number] = m.Computed(
                     microbatch=number,
                     losses=result.losses,
@@ -176,8 +190,7 @@ class Round:
                 self._untold.append(number)
                 if result.finite and all(map(math.isfinite, result.losses)):
                     self._apart.add(number)
-                contributor.news |= len(self._computed) == len(self._begun) and not self._rows
-            contributor.go_on()
+            self._listener.go_on(report=new and len(self._computed) == len(self._begun) and not self._rows)
 
         task = tasks.Microbatch(step=self.step, microbatch=number, columns=rows, valid_targets=self._valid(work))
         process.run(task).ask(finished)
@@ -185,34 +198,34 @@ class Round:
     def _valid(self, work: m.Work) -> tuple[int, ...]:
         """The number of targets of each cost."""
         valid = {cost.vnode: cost.count for cost in work.valid_targets}
-        return tuple(valid[cost.node_id] for cost in self._contributor.network.definition.costs)
+        return tuple(valid[cost.node_id] for cost in self._definition.costs)
 
     # --- sums -----------------------------------------------------------------------------------------------
 
     def add(self, process: Process, work: m.Work) -> None:
         """Add the gradients that the owner credits, and write the sums that it wants."""
         # Others have got the credit for what was repeated here.
-        self.forget(self._apart.difference(self._wanted))
+        self.forget(process, self._apart.difference(self._wanted))
         for number, found in list(self._sums.items()):
             if number >= work.sum:
                 continue
             if number not in work.deliver:
-                self.forget(found.microbatches)
+                self.forget(process, found.microbatches)
             elif not found.written:
                 found.written = True
-                self._contributor.flows.start(self._write(process, work, found))
+                self._flows.start(self._write(process, work, found))
         if credited := sorted(self._apart.intersection(self._credited)):
             self._apart.difference_update(credited)
             self._sums.setdefault(work.sum, _Sum()).microbatches.update(credited)
             process.run(tasks.Credit(step=self.step, microbatches=tuple(credited))).ask(lambda credited: None)
 
     async def _write(self, process: Process, work: m.Work, found: _Sum) -> None:
-        contributor, numbers = self._contributor, sorted(found.microbatches)
+        numbers = sorted(found.microbatches)
         rows, losses = tuple(self._hashes[n] for n in numbers), tuple(self._computed[n].losses for n in numbers)
-        squares, identity = tuple(signable(self._computed[n].squares) for n in numbers), contributor.identity
+        squares, identity = tuple(signable(self._computed[n].squares) for n in numbers), self._identity
         task = tasks.WriteSum(step=work.step, slices=work.slices, digests=identity is not None)
         written: tasks.Sliced = await process.run(task)
-        found.slices = contributor.exchanging.written(work.step, written.slices)
+        found.slices = self._exchange.written(work.step, written.slices)
         if identity is not None:
             receipt = SumReceipt(
                 peer=identity.peer,
@@ -228,5 +241,4 @@ class Round:
                 digests=written.digests,
             )
             found.receipt = (identity.sign(SUM, receipt.to_bytes()),)
-        contributor.news = True
-        contributor.go_on()
+        self._listener.go_on(report=True)
