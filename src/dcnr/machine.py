@@ -445,6 +445,9 @@ class TransferFailed(Event):
     reason: str
 
 
+TransferEvent = Downloaded | Fetched | Kept | Uploaded | TransferFailed
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retain(Effect):
     """Write a tensor to the home, so that it can be compared with what an auditor computes. It is read before any later effect.

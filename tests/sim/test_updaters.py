@@ -18,7 +18,7 @@ from dcnr.machine import HUNG, ComputeFailed
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.updater import Updating
+from dcnr.pnode.data_parallel.updater import UpdaterHost
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 
@@ -110,14 +110,14 @@ def ignore_gather(
     monkeypatch: pytest.MonkeyPatch, seen: Seen, updater: int, ignored: Callable[[m.Gather], bool]
 ) -> None:
     """Let one updater of the first placement miss some orders."""
-    gather = Updating.gather
+    gather = UpdaterHost.gather
 
-    def gathered(updating: Updating, message: m.Gather) -> None:
+    def gathered(updating: UpdaterHost, message: m.Gather) -> None:
         (pair,) = seen.of("placed")[0]["twins"].items()
-        if updating._host.me != pair[updater] or not ignored(message):
+        if updating.me != pair[updater] or not ignored(message):
             gather(updating, message)
 
-    monkeypatch.setattr(Updating, "gather", gathered)
+    monkeypatch.setattr(UpdaterHost, "gather", gathered)
 
 
 @pytest.mark.parametrize("updater", [HOST, TWIN])

@@ -37,6 +37,7 @@ from dcnr.machine import (
     Settle,
     Shutdown,
     Tick,
+    TransferEvent,
     TransferFailed,
     Upload,
     Uploaded,
@@ -388,7 +389,7 @@ class PNodeMachine:
         else:
             host.fail(event.vnode or job.vnode, job.step, job.microbatch, "compute", event.reason)
 
-    def _transferred(self, event: Downloaded | Fetched | Kept | Uploaded | TransferFailed) -> None:
+    def _transferred(self, event: TransferEvent) -> None:
         host = next((host for host in self._hosts.values() if host.owns(event.id)), None)
         contributor = next((each for each in self._contributors.values() if each.owns(event.id)), None)
         if host is not None:
@@ -557,11 +558,7 @@ class PNodeMachine:
             return FrameStatus.STALE, f"instance {host.instance} is current here"
         if not host.accepted or frame.target_instance > host.instance or frame.source_instance > host.instance:
             return FrameStatus.NO_TICKET, f"instance {frame.target_instance} is not yet known here"
-        status, reason = host.pipeline.status(frame)
-        if status is FrameStatus.ACCEPTED and host.pipeline.sender(frame) != peer:
-            # A twin may have taken the place of a lost PNode, which is not yet known here.
-            return FrameStatus.NO_TICKET, f"{host.pipeline.sender(frame)} hosts the other end of edge {frame.edge}"
-        return status, reason
+        return host.frame_status(peer, frame)
 
     def _frame(self, peer: PeerId, frame: m.TensorFrame) -> None:
         status, reason = self._status(peer, frame)
@@ -569,15 +566,8 @@ class PNodeMachine:
         if status is FrameStatus.ACCEPTED and not kept:
             status, reason = FrameStatus.NO_TICKET, "the ticket arrived while the frame was being refused"
         host = self._hosts.get(frame.session)
-        if status is FrameStatus.DUPLICATE and host is not None and host.pipeline.diverges(frame):
-            edge = host.network.definition.edges[frame.edge]
-            host.fail(
-                edge.source,
-                frame.step,
-                frame.microbatch,
-                "divergence",
-                f"{peer} sent different bytes for edge {frame.edge} ({edge.source} to {edge.target}) the second time",
-            )
+        if status is FrameStatus.DUPLICATE and host is not None:
+            host.duplicate_frame(peer, frame)
         answer = m.FrameAck(
             session=frame.session,
             edge=frame.edge,

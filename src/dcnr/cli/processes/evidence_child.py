@@ -1,7 +1,7 @@
 """The recomputing process of ``dcnr trust check``: reads a file with evidence, prints one JSON line, ends. Its second argument is the number
 of threads with which an answer to a question is computed again.
 
-It runs the same code as an auditor in the network (:class:`dcnr.pnode.hosting.host.Host`), and plays the network itself. It is a separate
+It runs the same code as an auditor in the network (:class:`dcnr.pnode.pipeline.host.PipelineHost`), and plays the network itself. It is a separate
 process, because the number of threads changes bits and must be set before torch is loaded.
 """
 
@@ -26,8 +26,8 @@ from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import room
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
-from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.jobs import Ids
+from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable
@@ -56,7 +56,7 @@ class Rerun:
         self._executor = TorchExecutor(self._table)
         self._out: list[Effect] = []
         self._computed: Account | None = None
-        self._host = Host(
+        self._host = PipelineHost(
             tickets=m.Tickets(
                 session=SessionId(f"{AUDIT}check"),
                 epoch=Epoch(0),

@@ -14,18 +14,15 @@ from dcnr.flow import Flows
 from dcnr.ids import Sha256
 from dcnr.machine import (
     Admit,
-    Downloaded,
     Effect,
-    Event,
     Fetch,
     Fetched,
     Instant,
-    Kept,
     Send,
     Settle,
     TensorRef,
+    TransferEvent,
     TransferFailed,
-    Uploaded,
 )
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -40,8 +37,6 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 from dcnr.session.record import Record
 from dcnr.session.rows import microbatch_rows
-
-Transferred = Downloaded | Fetched | Kept | Uploaded | TransferFailed
 
 
 class Contributor:
@@ -91,7 +86,7 @@ class Contributor:
         """Slices of the weights that the process is loading, which stay in the home until it has done so."""
         self._report_due = False
         """The owner has to hear something."""
-        self._reads: dict[int, Callable[[Event], None]] = {}
+        self._reads: dict[int, Callable[[TransferEvent], None]] = {}
         self.exchanging = Exchanging(self, ids, out, Flows(beside=flows), limits.sent_at_once)
 
     @property
@@ -336,7 +331,7 @@ class Contributor:
             token=work.rows_token,
         )
 
-        def answered(answer: Event) -> None:
+        def answered(answer: TransferEvent) -> None:
             if isinstance(answer, TransferFailed):
                 self.end(f"rows cannot be read: {answer.reason}")
             else:
@@ -352,8 +347,8 @@ class Contributor:
     def owns(self, id: int) -> bool:
         return id in self._reads or self.exchanging.owns(id)
 
-    def transferred(self, event: Transferred) -> None:
+    def transferred(self, event: TransferEvent) -> None:
         if event.id in self._reads:
             self._reads.pop(event.id)(event)
-        elif isinstance(event, Kept | Uploaded | TransferFailed):
+        else:
             self.exchanging.transferred(event)

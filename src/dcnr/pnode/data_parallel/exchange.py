@@ -8,20 +8,7 @@ from typing import Protocol
 
 from dcnr.flow import Flows
 from dcnr.ids import SessionId, Sha256
-from dcnr.machine import (
-    Admit,
-    Delete,
-    Discard,
-    Effect,
-    Event,
-    Kept,
-    Obtain,
-    Send,
-    StopUpload,
-    TransferFailed,
-    Upload,
-    Uploaded,
-)
+from dcnr.machine import Admit, Delete, Discard, Effect, Obtain, Send, StopUpload, TransferEvent, TransferFailed, Upload
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.worker_process import Process
 from dcnr.pnode.jobs import Ids
@@ -65,7 +52,7 @@ class Exchanging:
         """The id of the effect, by the number of the order."""
         self._unsent: dict[int, m.Transfer] = {}
         """Orders to send that have not ended, in the order of their turns."""
-        self._transfers: dict[int, Callable[[Event], None]] = {}
+        self._transfers: dict[int, Callable[[TransferEvent], None]] = {}
         self._sums: dict[Sha256, int] = {}
         """Slices that were written here, with their steps."""
         self._weights: dict[Sha256, int] = {}
@@ -136,7 +123,7 @@ class Exchanging:
     def _transfer(self, kind: type[Upload | Obtain], order: m.Transfer) -> None:
         id, sha256 = self._ids.next(), order.object.sha256
 
-        def ended(event: Event) -> None:
+        def ended(event: TransferEvent) -> None:
             self._running.pop(order.number, None)
             reason = (event.reason or "it has failed") if isinstance(event, TransferFailed) else ""
             self._ended(m.Outcome(number=order.number, failure=reason))
@@ -167,7 +154,7 @@ class Exchanging:
     def owns(self, id: int) -> bool:
         return id in self._transfers
 
-    def transferred(self, event: Kept | Uploaded | TransferFailed) -> None:
+    def transferred(self, event: TransferEvent) -> None:
         self._transfers.pop(event.id)(event)
 
     async def _add(self, order: m.Addition) -> None:

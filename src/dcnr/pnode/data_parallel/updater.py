@@ -7,16 +7,19 @@ and their objects in the home.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from dcnr.ids import Sha256, VNodeId
-from dcnr.machine import Admit, Delete, Download, Effect, Handle, Obtain
+from dcnr.errors import Refused
+from dcnr.ids import PeerId, Sha256, VNodeId
+from dcnr.machine import HUNG, Admit, Delete, Download, Effect, Handle, Obtain
+from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.exchange import as_slices, discard_received, release
 from dcnr.pnode.data_parallel.group import Cut
 from dcnr.pnode.data_parallel.worker_process import Process, Processes
 from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.loading import Loading
 from dcnr.pnode.hosting.snapshots import Snapshots
 from dcnr.protocol import messages as m
@@ -34,7 +37,7 @@ class ModelLoading(Loading):
     def _getting(self, download: Download) -> Effect:
         return Obtain(**{name: getattr(download, name) for name in Download.__slots__})
 
-    def obtained(self, id: int) -> None:
+    def kept(self, id: int, sha256: Sha256, size_bytes: int) -> None:
         self._arrived(self._downloads.pop(id))
 
     async def _create(self, vnode: VNodeId, source: Handle | None) -> None:
@@ -70,52 +73,81 @@ class ModelSnapshots(Snapshots):
             self._host.out.append(Delete(session=self._host.session, objects=unused, own=True))
 
 
-class Updating:
-    """See the module's docstring."""
+@dataclass(eq=False, kw_only=True)
+class UpdaterHost(Host):
+    """The host of data-parallel training: holds the whole model and its optimizer state, and runs the optimizer step."""
 
-    def __init__(self, host: Assignment, processes: Processes, snapshots: ModelSnapshots) -> None:
-        self._host = host
-        self._processes = processes
-        self._snapshots = snapshots
-        self.cut: Cut | None = None
-        """If a group holds the model."""
+    processes: Processes
+
+    def __post_init__(self) -> None:
+        other = self.processes.current
+        if other is not None and other.updates and other.session != self.tickets.session:
+            raise Refused(f"this machine updates the model of session {other.session[:12]} already")
+        super().__post_init__()
+        self.snapshots = self._snapshots = ModelSnapshots(self, self.receipts)
+        self.loading = ModelLoading(self, self.receipts, lambda: self.flows.start(self._open()))
+        self._transferring = self.loading, self.snapshots
+        self._cut: Cut | None = None
+        """Partition of the model, if a group holds it."""
         self._process: Process | None = None
-        self._shared = tasks.shared(host.session)
+        self._shared = tasks.shared(self.session)
         self._wanted: m.Gather | None = None
         self._gathering = False
         self._published: dict[int, m.Published] = {}
-        """By step, the newest ones. Others may still need their objects."""
+        """The most recently published weights, by step. Other PNodes may still need their objects."""
+
+    def needed_bytes(self) -> int:
+        # An updater also computes microbatches, because there may be no other contributor.
+        rows, delay = self.tickets.rows, self.recipe.delay
+        return super().needed_bytes() + contributor_bytes(self.network, rows=rows, threads=1, delay=delay)
+
+    def fit(self, available_bytes: int) -> None:
+        """Partitions the model over this PNode's group, if there is one and the model fits on it."""
+        self._cut = self.processes.group.cut(self.network, self.recipe, available_bytes, updates=True)
+        if self._cut is not None:
+            self.reserved_bytes = self._cut.own_bytes
 
     def begin(self) -> None:
-        """The ticket is accepted."""
-        process = self._processes.begin(self._host.session, updates=True, delay=self._host.recipe.delay, cut=self.cut)
+        super().begin()
+        process = self.processes.begin(self.session, updates=True, delay=self.recipe.delay, cut=self._cut)
         self._process = self._snapshots.process = process
-        self.admit(self._host.tickets.shelf_token)
+        self._admit(self.tickets.shelf_token)
+        self.loading.begin()
 
-    def admit(self, token: str) -> None:
-        """Let others with this token bring sums and read what is published."""
-        self._host.out.append(Admit(session=self._shared, token=token))
+    def _admit(self, token: str) -> None:
+        """Lets PNodes with this token upload gradient sums and read the published weights."""
+        self.out.append(Admit(session=self._shared, token=token))
 
-    def adopted(self) -> None:
-        """The owner has changed. An update that the previous one has ordered still needs its sums."""
-        if not self._gathering and self._wanted is None:
-            self._host.out.append(discard_received(self._host.session))
+    def obey(self, peer: PeerId, message: m.Message) -> None:
+        super().obey(peer, message)
+        if isinstance(message, m.Gather):
+            self.gather(message)
 
-    def has(self, process: Process) -> bool:
-        return process is self._process
+    def adopt(self, message: m.Adopt) -> None:
+        super().adopt(message)
+        self._admit(message.shelf_token)
 
-    def open(self) -> None:
-        """All states are in the home."""
-        self._host.flows.start(self._open())
+    def _owner_changed(self, message: m.Adopt) -> None:
+        super()._owner_changed(message)
+        if not self._gathering and self._wanted is None:  # A step that the previous owner ordered still needs its sums.
+            self.out.append(discard_received(self.session))
+
+    def replaced_by(self, ticket: m.Contribute) -> bool:
+        return not ticket.updates and self.epoch <= ticket.epoch and self.instance <= ticket.instance
+
+    def process_lost(self, process: object, reason: str) -> None:
+        if self._process is not None and process is self._process and not self.dropped:
+            member_lost = reason.startswith(tasks.MEMBER_LOST)
+            cause = "member" if member_lost else "hang" if reason.startswith(HUNG) else "compute"
+            self.fail(next(iter(self.states)), self._process.step + 1, 0, cause, reason or "its process has ended")
 
     async def _open(self) -> None:
-        host, process = self._host, self._process
+        process, tickets = self._process, self.tickets
         assert process is not None
-        tickets = host.tickets
-        states = tuple((v, state.ref.sha256) for v, state in host.states.items() if state.ref.sha256)
+        states = tuple((v, state.ref.sha256) for v, state in self.states.items() if state.ref.sha256)
         opened: tasks.Opened = await process.change(
             tasks.Open(
-                session=host.session,
+                session=self.session,
                 definition=tickets.definition.decode(),
                 record=tickets.record.decode(),
                 step=tickets.base_step,
@@ -124,14 +156,14 @@ class Updating:
                 updates=True,
             )
         )
-        host.report(
-            host.begins_after,
-            m.Loaded(session=host.session, instance=host.instance, vnodes=tuple(host.states), local=len(states)),
+        self.report(
+            self.begins_after,
+            m.Loaded(session=self.session, instance=self.instance, vnodes=tuple(self.states), local=len(states)),
         )
         step = tickets.base_step
         self._published[step] = replace(self._message(step, opened.version), earlier=opened.earlier)
         process.has(opened.version, step, opened.earlier)
-        for vnode, state in host.states.items():
+        for vnode, state in self.states.items():
             state.elsewhere = True
             self._snapshots.loaded(vnode)
         self._go_on()
@@ -149,40 +181,39 @@ class Updating:
         known = self._published.get(wanted.step)
         complete = known is not None and any(weights.complete for weights in known.weights)
         if known is not None and (complete or not wanted.complete or wanted.step != process.step):
-            self._host.report(wanted.step, known)
+            self.report(wanted.step, known)
         elif wanted.step in (process.step, process.step + 1):
             self._gathering = True
-            self._host.flows.start(self._gather(process, wanted))
+            self.flows.start(self._gather(process, wanted))
 
     async def _gather(self, process: Process, wanted: m.Gather) -> None:
-        host, step = self._host, wanted.step
+        step = wanted.step
         published = await self._update(process, wanted) if step > process.step else self._published[step]
         if wanted.complete and published.version:
             written: tasks.Sliced = await process.run(tasks.WriteWeights(slices=wanted.slices))
             weights = m.Weights(step=step, version=published.version, before="", slices=as_slices(written.slices))
             published = replace(published, weights=(*published.weights, weights))
         self._published[step] = published
-        host.report(step, published)
+        self.report(step, published)
         self._gathering = False
         self._go_on()
 
     def _message(self, step: int, version: str) -> m.Published:
-        host = self._host
-        return m.Published(session=host.session, instance=host.instance, step=step, version=version, weights=())
+        return m.Published(session=self.session, instance=self.instance, step=step, version=version, weights=())
 
     async def _update(self, process: Process, wanted: m.Gather) -> m.Published:
-        host, step = self._host, wanted.step
+        step = wanted.step
         self._discard()
         for each in wanted.summands:
-            found = microbatches(each.microbatches, host.recipe.microbatches) or ()
+            found = microbatches(each.microbatches, self.recipe.microbatches) or ()
             await process.run(
                 tasks.AddSum(step=step, slice=each.slice, slices=wanted.slices, sha256=each.sha256, microbatches=found)
             )
-        changing = [vnode for vnode, state in host.states.items() if state.updates]
+        changing = [vnode for vnode, state in self.states.items() if state.updates]
         await self._snapshots.wait_for_copies(changing)
         done: tasks.ModelUpdated = await process.change(tasks.UpdateModel(step=step, slices=wanted.slices))
         for vnode in changing:
-            host.states[vnode].version = step
+            self.states[vnode].version = step
         published = replace(
             self._message(step, ""),
             loss=wanted.loss,
@@ -202,13 +233,13 @@ class Updating:
 
     def _discard(self) -> None:
         """Published weights that nobody needs any more. Sums may be arriving, so they are deleted by name."""
-        old = [self._published.pop(step) for step in sorted(self._published)[: -self._host.limits.published_kept]]
+        old = [self._published.pop(step) for step in sorted(self._published)[: -self.limits.published_kept]]
         if unused := tuple(each.sha256 for one in old for weights in one.weights for each in weights.slices):
-            self._host.out.append(Delete(session=self._shared, objects=unused))
+            self.out.append(Delete(session=self._shared, objects=unused))
 
-    def end(self) -> None:
-        """The host is dropped."""
+    def retire(self) -> None:
+        super().retire()
         if self._process is not None:
-            self._host.out += release(self._host.session)
-            if self._processes.current is self._process:
-                self._processes.end()
+            self.out += release(self.session)
+            if self.processes.current is self._process:
+                self.processes.end()

@@ -1,120 +1,85 @@
-"""Hosts one session's VNodes on this PNode, from the first frame to the update and the snapshot.
+"""The interface and the shared behavior of the two kinds of host: a pipeline stage and a data-parallel updater.
 
-A host is created by a ticket and dropped by the next one. Its parts do the work; this module connects them, and gives each the answers to
-its transfers.
+A ticket creates a host, and the next ticket drops it. :mod:`dcnr.pnode.hosting.tickets` chooses the implementation, once.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import Any
 
-from dcnr.ids import Epoch, PeerId, VNodeId
-from dcnr.machine import Downloaded, Fetched, Kept, Release, Send, TransferFailed, Uploaded
-from dcnr.pnode.audit.anomalies import Watch
-from dcnr.pnode.audit.evidence import Exhibits
+from dcnr.ids import PeerId
+from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
+from dcnr.model.memory import memory
 from dcnr.pnode.audit.receipts import Receipts
-from dcnr.pnode.audit.tolerance_check import Comparisons
-from dcnr.pnode.data_parallel.updater import ModelLoading, ModelSnapshots, Updating
-from dcnr.pnode.data_parallel.worker_process import Processes
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import Loading
 from dcnr.pnode.hosting.snapshots import Snapshots
-from dcnr.pnode.pipeline.inputs import Inputs
-from dcnr.pnode.pipeline.optimizer_step import Updates
 from dcnr.pnode.pipeline.outbox import Outbox
-from dcnr.pnode.pipeline.stage import Pipeline
 from dcnr.protocol import messages as m
-from dcnr.trust.receipts import ways
 
 
-@dataclass(eq=False, kw_only=True)
 class Host(Assignment):
-    """See the module's docstring."""
+    """Hosts one session's VNodes on this PNode. Subclasses set ``loading`` and ``snapshots``, and extend the methods."""
 
-    processes: Processes | None = None
-    """Needed if the ticket says that others contribute."""
+    loading: Loading
+    snapshots: Snapshots
+    _transferring: tuple[Any, ...]
+    """Components that start transfers. Each has ``owns`` and ``transfer_failed``."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.accepted = False
-        self.fence_written = False
-        self.dropped = False
-        self.reserved_bytes = 0
-        self.tasks_done = 0
-        self.last_turn = 0
+        self.accepted = self.fence_written = self.dropped = False
+        self.reserved_bytes = self.tasks_done = self.last_turn = 0
         self.receipts = Receipts(self, self.sign if self.tickets.receipts else None)
-        self.comparisons = Comparisons(self)
-        watched = ways(self.me, self.all_segments)[0] if self.receipts.wanted and not self.auditing else ()
-        self.watch = Watch(self, watched, self.recipe.microbatches)
         self.outbox = Outbox(self)
-        self.updating: Updating | None = None
-        """Instead of the pipeline, if others compute the microbatches."""
-        if self.tickets.contributed:
-            assert self.processes is not None
-            self.snapshots: Snapshots = (snapshots := ModelSnapshots(self, self.receipts))
-            self.updating = updating = Updating(self, self.processes, snapshots)
-            self.loading: Loading = ModelLoading(self, self.receipts, updating.open)
-        else:
-            self.snapshots = Snapshots(self, self.receipts)
-            self.loading = Loading(self, self.receipts, self._loaded)
-        self.exhibits = Exhibits(self, self.snapshots)
-        self.updates = Updates(self, self.receipts, self.snapshots, self.watch, lambda: self.pipeline.run_possible())
-        self.pipeline = Pipeline(
-            self,
-            outbox=self.outbox,
-            updates=self.updates,
-            receipts=self.receipts,
-            watch=self.watch,
-            exhibits=self.exhibits,
-            comparisons=self.comparisons,
-        )
-        self.inputs = Inputs(self, self.pipeline, self.loading.begin)
-        self._transferring = self.loading, self.inputs, self.comparisons, self.exhibits, self.snapshots
 
-    def _loaded(self, vnode: VNodeId) -> None:
-        self.snapshots.loaded(vnode)
-        self.pipeline.run_possible()
+    def needed_bytes(self) -> int:
+        """Estimates the memory that the hosted VNodes need."""
+        tickets, recipe = self.tickets, self.recipe
+        return memory(
+            self.network,
+            [place.vnode for place in tickets.placement if place.peer == self.me],
+            rows=tickets.rows,
+            window=tickets.window,
+            training=not tickets.serving,
+            delay=recipe.delay,
+            optimizer=recipe.optimizer.kind,
+            momentum=recipe.optimizer.momentum,
+            weight_gradients=recipe.weight_gradients,
+            gradient_bits=recipe.gradient_bits,
+        ).total
+
+    def fit(self, available_bytes: int) -> None:
+        """Lets the host adjust ``reserved_bytes`` to the available memory, before the ticket is accepted."""
 
     def inherit(self, older: Host) -> None:
-        """Take over what an older placement here still has to do for others."""
+        """Takes over the snapshots and receipts that others may still need from an older placement on this PNode."""
         self.snapshots.inherit(older.snapshots)
         self.receipts.inherit(older.receipts, self.tickets.base_step)
-        self.watch.inherit(older.watch, self.tickets.base_step)
 
     def begin(self) -> None:
-        """The ticket is accepted. Who computes microbatches loads the states with the first of them."""
+        """Called when the ticket is accepted."""
         self.accepted = True
-        if self.updating is not None:
-            self.updating.begin()
-            self.loading.begin()
 
-    # --- messages -------------------------------------------------------------------------------------------
+    def frame_status(self, peer: PeerId, frame: m.TensorFrame) -> tuple[m.FrameStatus, str]:
+        """Decides the acknowledgment of a frame from its header. Only a pipeline stage accepts frames."""
+        return m.FrameStatus.REFUSED, f"edge {frame.edge} does not end here"
 
     def frame(self, frame: m.TensorFrame) -> None:
-        """Accept a frame and take over the reference to its tensor."""
-        self.loading.begin()
-        self.pipeline.arrived(frame.edge, frame.direction, frame.step, frame.microbatch, frame.tensor)
+        """Consumes an accepted frame, and takes over the reference to its tensor."""
+
+    def duplicate_frame(self, peer: PeerId, frame: m.TensorFrame) -> None:
+        """Checks a retransmitted frame against the first copy."""
 
     def obey(self, peer: PeerId, message: m.Message) -> None:
-        """A command of the owner."""
+        """Carries out a command of the session's owner."""
         match message:
-            case m.OpenMicrobatch():
-                self.inputs.open(message)
-            case m.Feed():
-                self.inputs.feed(message)
-            case m.Compare():
-                self.comparisons.compare(message)
-            case m.Gather():
-                if self.updating is not None:
-                    self.updating.gather(message)
-            case m.StepClose():
-                self.updates.close(message)
             case m.Replaced(lost=lost, by=by):
                 self.outbox.replaced(lost, by)
                 if by == self.me:
                     self.link_up(peer)  # The owner has ignored the reports of a twin.
             case m.SnapshotAt():
-                reason = (self.exhibits if self.auditing else self.snapshots).plan(message)
+                reason = self._plan_snapshot(message)
                 answer = m.SnapshotAnswer(
                     session=self.session, epoch=self.epoch, step=message.step, accepted=not reason, reason=reason
                 )
@@ -127,83 +92,85 @@ class Host(Assignment):
             case m.Committed(step=step):
                 self.snapshots.committed(step)
                 self.reports.committed(step)
-                self.updates.committed(step)
             case m.Abandoned(step=step):
                 self.snapshots.abandoned(step)
+            case m.OpenMicrobatch() | m.Feed() | m.Compare() | m.StepClose() | m.Gather():
+                pass  # A command for the other kind of host.
             case _:
                 raise AssertionError(f"{type(message).__name__} is no command")
 
+    def _plan_snapshot(self, message: m.SnapshotAt) -> str:
+        return self.snapshots.plan(message)
+
     def link_up(self, peer: PeerId) -> None:
-        """Repeat messages that an older link may have lost."""
+        """Resends the messages that an earlier connection to ``peer`` may have lost."""
         if peer == self.owner:
             self.reports.repeat()
             self.receipts.repeat()
             self.snapshots.repeat_stored()
         self.outbox.link_up(peer)
 
-    def adopt(self, epoch: Epoch, owner: PeerId, token: str, *, batched: bool) -> None:
-        """Accept ``owner`` and send it the state of this host. If it asks again, only repeat the answer."""
-        if epoch != self.epoch:
-            self.epoch, self.owner = epoch, owner
-            self.snapshots.adopted()
-            self.reports.adopted(batched=batched)
-            self.loading.adopted(token)
-            self.inputs.adopted()
-            if self.updating is not None:
-                self.updating.adopted()
+    def adopt(self, message: m.Adopt) -> None:
+        """Accepts a new owner and sends it the state of this host. A repeated request only repeats the answer."""
+        if message.epoch != self.epoch:
+            self.epoch, self.owner = message.epoch, message.owner
+            self._owner_changed(message)
         self.reports.repeat_losses()
-        self.link_up(owner)
-        last_opened = self.inputs.last_opened
-        answer = m.Adopted(
+        self.link_up(message.owner)
+        self.out.append(Send(peer=message.owner, message=self._adoption_answer()))
+
+    def _owner_changed(self, message: m.Adopt) -> None:
+        self.snapshots.adopted()
+        self.reports.adopted(batched=message.batched)
+        self.loading.adopted(message.token)
+
+    def _adoption_answer(self) -> m.Adopted:
+        return m.Adopted(
             session=self.session,
-            epoch=epoch,
+            epoch=self.epoch,
             instance=self.instance,
             versions=tuple((v, s.version) for v, s in self.states.items() if s.updates),
-            open_microbatches=(last_opened,) if last_opened[0] else (),
             snapshot_at=self.snapshots.newest_step(),
             kept_from=self.reports.kept_from(),
-            scales=tuple(sorted(self.updates.scales.items())),
         )
-        self.out.append(Send(peer=owner, message=answer))
-
-    # --- transfers ------------------------------------------------------------------------------------------
 
     def owns(self, id: int) -> bool:
-        """Whether a transfer belongs to this host."""
+        """Whether this host started the transfer ``id``."""
         return any(part.owns(id) for part in self._transferring)
 
-    def transferred(self, event: Downloaded | Fetched | Kept | Uploaded | TransferFailed) -> None:
-        """The answer to a transfer of this host."""
-        id = event.id
+    def transferred(self, event: TransferEvent) -> None:
+        """Routes the outcome of a transfer to the component that started it."""
+        part = next(part for part in self._transferring if part.owns(event.id))
         match event:
             case Downloaded():
-                self.loading.downloaded(id, event.handle, event.local)
-            case Fetched(tensors=tensors):
-                (self.comparisons if self.comparisons.owns(id) else self.inputs).fetched(id, tensors)
+                part.downloaded(event.id, event.handle, event.local)
             case Kept():
-                if isinstance(self.loading, ModelLoading):
-                    self.loading.obtained(id)
-                else:
-                    self.snapshots.kept(id, event.sha256, event.size_bytes)
+                part.kept(event.id, event.sha256, event.size_bytes)
             case Uploaded():
-                (self.exhibits if self.exhibits.owns(id) else self.snapshots).uploaded(id)
-            case TransferFailed(reason=reason):
-                next(part for part in self._transferring if part.owns(id)).transfer_failed(id, reason)
+                part.uploaded(event.id)
+            case TransferFailed():
+                part.transfer_failed(event.id, event.reason)
+            case _:
+                part.fetched(event.id, event.tensors)
 
-    # --- the end --------------------------------------------------------------------------------------------
+    def replaced_by(self, ticket: m.Contribute) -> bool:
+        """Whether a contributor's ticket shows that another PNode has taken this host's place."""
+        return False
+
+    def process_lost(self, process: object, reason: str) -> None:
+        """Called when the data-parallel worker process of this session has ended."""
 
     def retire(self) -> None:
-        """Start nothing new. Handles are kept until running tasks have ended."""
+        """Stops starting new work. Handles are kept until the running tasks have ended."""
         self.dropped = True
         self.flows.stop()
-        if self.updating is not None:
-            self.updating.end()
 
     def release(self) -> None:
-        """Release all handles. No task of this host may be running."""
-        handles = [s.handle for s in self.states.values() if s.handle is not None]
-        for part in (self.loading, self.pipeline, self.outbox, self.comparisons):
-            handles += part.clear()
+        """Releases all handles. No task of this host may be running."""
+        handles = [s.handle for s in self.states.values() if s.handle is not None] + self._clear()
         self.states = {}
         if handles:
             self.out.append(Release(handles=tuple(handles)))
+
+    def _clear(self) -> list[Handle]:
+        return self.loading.clear()

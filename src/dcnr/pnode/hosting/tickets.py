@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, ProtocolError, Refused
 from dcnr.flow import Asked, Flows
 from dcnr.ids import Epoch, Incarnation, Instance, NetworkId, PeerId, SessionId
-from dcnr.machine import HUNG, Admit, Discard, Effect, Emit, Instant, Send, Settle
+from dcnr.machine import Admit, Discard, Effect, Emit, Instant, Send, Settle
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.memory import contributor_bytes, mb, memory
+from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.data_parallel.sessions import Contributors
-from dcnr.pnode.data_parallel.tasks import MEMBER_LOST, shared
+from dcnr.pnode.data_parallel.tasks import shared
+from dcnr.pnode.data_parallel.updater import UpdaterHost
 from dcnr.pnode.data_parallel.worker_process import Process, Processes
 from dcnr.pnode.fence import Fence
 from dcnr.pnode.hosting.assignment import Sign
@@ -24,6 +26,7 @@ from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.snapshots import Snapshots
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import Links
+from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.pnode.worker import Worker
 from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
@@ -104,10 +107,8 @@ class Hosts(dict[SessionId, Host]):
         """The host has changed it itself."""
 
     def process_lost(self, process: Process, reason: str) -> None:
-        host = self.get(process.session)
-        if host is not None and not host.dropped and host.updating is not None and host.updating.has(process):
-            cause = "member" if reason.startswith(MEMBER_LOST) else "hang" if reason.startswith(HUNG) else "compute"
-            host.fail(next(iter(host.states)), process.step + 1, 0, cause, reason or "its process has ended")
+        if (host := self.get(process.session)) is not None:
+            host.process_lost(process, reason)
 
     # --- tickets --------------------------------------------------------------------------------------------
 
@@ -135,7 +136,6 @@ class Hosts(dict[SessionId, Host]):
             host.inherit(old)
         elif tickets.session in self._former:
             host.snapshots.inherit(self._former[tickets.session])
-        self._share(host)
         if missing := self._make_room(host):
             free = host.reserved_bytes - missing
             self._answer(peer, tickets, f"needs {mb(host.reserved_bytes)}, {mb(free)} are free", missing)
@@ -176,13 +176,11 @@ class Hosts(dict[SessionId, Host]):
         record = Record.from_bytes(tickets.record)
         if reason := self._authority.forbids(tickets.network, record.dataset):
             raise Refused(reason)
-        other = self._processes.current
-        if tickets.contributed and other is not None and other.updates and other.session != tickets.session:
-            raise Refused(f"this machine updates the model of session {other.session[:12]} already")
-        network = self._network(tickets, record)
-        host = Host(
+        # The only place where the PNode chooses between data-parallel and pipeline-parallel training.
+        kind = partial(UpdaterHost, processes=self._processes) if tickets.contributed else PipelineHost
+        host: Host = kind(
             tickets=tickets,
-            network=network,
+            network=self._network(tickets, record),
             recipe=record.recipe,
             me=self._peer,
             incarnation=self._incarnation,
@@ -193,23 +191,8 @@ class Hosts(dict[SessionId, Host]):
             numeric_class=self._capabilities.numeric_class,
             order=None if tickets.serving else record.order,
             flows=Flows(beside=self._flows),
-            processes=self._processes,
         )
-        host.reserved_bytes = memory(
-            network,
-            [place.vnode for place in tickets.placement if place.peer == self._peer],
-            rows=tickets.rows,
-            window=tickets.window,
-            training=not tickets.serving,
-            delay=record.recipe.delay,
-            optimizer=record.recipe.optimizer.kind,
-            momentum=record.recipe.optimizer.momentum,
-            weight_gradients=record.recipe.weight_gradients,
-            gradient_bits=record.recipe.gradient_bits,
-        ).total
-        if tickets.contributed:
-            # It also computes microbatches, because there may be nobody else.
-            host.reserved_bytes += contributor_bytes(network, rows=tickets.rows, threads=1, delay=record.recipe.delay)
+        host.reserved_bytes = host.needed_bytes()
         return host
 
     def _network(self, tickets: m.Tickets, record: Record) -> Network:
@@ -228,21 +211,12 @@ class Hosts(dict[SessionId, Host]):
         self._networks[form] = network
         return network
 
-    def _share(self, host: Host) -> None:
-        """Let the members of this PNode's group hold parts of a model that it is to update, if it fits so."""
-        if host.updating is None:
-            return
-        # All this is freed for it.
-        spare = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
-        spare += 0 if self.contributors is None else self.contributors.reserved_bytes()
-        found = self._processes.group.cut(host.network, host.recipe, self.free_bytes() + spare, updates=True)
-        if found is not None:
-            host.updating.cut, host.reserved_bytes = found, found.own_bytes
-
     def _make_room(self, host: Host) -> int:
         """Give up audits and contributions if necessary. Returns the number of missing bytes, not positive if there is room."""
         # It is accepted only when its predecessors have released their memory.
         before = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
+        contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
+        host.fit(self.free_bytes() + before + contributing)
         missing = host.reserved_bytes - self.free_bytes() - before
         for audit in [h for h in self.values() if h.auditing and not host.auditing]:
             if missing > 0:
@@ -299,9 +273,7 @@ class Hosts(dict[SessionId, Host]):
         if host is None:
             self._out.append(Send(peer=peer, message=m.Adopted(session=session, epoch=epoch, instance=Instance(0))))
         else:
-            host.adopt(epoch, message.owner, message.token, batched=message.batched)
-            if host.updating is not None:
-                host.updating.admit(message.shelf_token)
+            host.adopt(message)
 
     def void(self, orchestrators: Collection[str]) -> None:
         """The community has no other orchestrators than these. What a removed one has fenced is free again."""
@@ -353,9 +325,7 @@ class Hosts(dict[SessionId, Host]):
     def end_if_replaced(self, ticket: m.Contribute) -> None:
         """An updater may have been replaced while it was away. Then it is asked to contribute like any other PNode."""
         host = self.get(ticket.session)
-        if host is None or host.updating is None or host.epoch > ticket.epoch or host.instance > ticket.instance:
-            return
-        if not ticket.updates:
+        if host is not None and host.replaced_by(ticket):
             self.drop(host)
 
     def used(self, host: Host) -> None:
@@ -381,9 +351,6 @@ class Hosts(dict[SessionId, Host]):
             self.expiry[host.session] = Instant(self.now + self._limits.retained_s)
             self._former[host.session] = host.snapshots
         self.retired.append(host)
-        host.exhibits.end()
-        if host.tickets.compared:
-            self._out.append(Settle(session=host.session))
         self.release_retired()
 
     def release_retired(self) -> None:

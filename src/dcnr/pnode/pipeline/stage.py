@@ -59,7 +59,6 @@ class Pipeline:
     def __init__(
         self,
         host: Assignment,
-        *,
         outbox: Outbox,
         updates: Updates,
         receipts: Receipts,
