@@ -94,7 +94,7 @@ def test_the_only_updater_says_what_a_second_one_needs() -> None:
 def test_the_only_updater_names_a_pnode_that_qualifies_as_the_second() -> None:
     stage = data_parallel(1 << 30, 1 << 30, 1 << 30)
     assert second_updaters(stage) == []
-    (twin,) = stage.checkers.state.twins.values()
+    (twin,) = stage.checkers.state.standbys.values()
     stage.kill(next(pnode for pnode in stage.pnodes if pnode.peer == twin.peer))
     stage.run_until("orchestrator tells: updater_lost")
     (text,) = second_updaters(stage)

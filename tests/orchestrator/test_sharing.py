@@ -47,7 +47,7 @@ def test_the_second_updater_has_the_class_and_the_memory_and_is_lost_on_its_own(
         )
         assert isinstance(found, Placement)
         assert set(found.spots.values()) == {"p0"}
-        return found.twins.get(PeerId("p0"))
+        return found.standbys.get(PeerId("p0"))
 
     assert second({}) is None
     assert second({}, {}, {}) == "p1"
@@ -111,5 +111,5 @@ def test_a_pipeline_says_why_the_batch_is_not_shared() -> None:
     )
     found = solve(replace(problem(10.0, 10.0, memory=whole[PeerId("a")]), gradient_bits=8))
     assert isinstance(found, Placement)
-    assert not found.contributed
+    assert not found.data_parallel
     assert all("PNodes do not share the batch, because none has the " in why for why in found.why.values())

@@ -15,7 +15,7 @@ from tests.numerics.networks import gpt
 NETWORK = analyse(gpt(layers=6))
 RECIPE = Recipe(steps=1, batch_size=8, microbatches=8, gradient_bits=8)
 LEADER = PeerId("leader")
-WHOLE = bytes_needed(NETWORK, RECIPE, 1, dict.fromkeys(NETWORK.vnodes, LEADER), {}, contributed=True)[LEADER]
+WHOLE = bytes_needed(NETWORK, RECIPE, 1, dict.fromkeys(NETWORK.vnodes, LEADER), {}, data_parallel=True)[LEADER]
 OWN = Capabilities(
     cores=1,
     memory_bytes=0,
@@ -44,7 +44,7 @@ def test_the_placement_chooses_a_group_exactly_if_its_leader_finds_a_cut():
         offered = candidate(LEADER, replace(OWN, member_bytes=(each, each)), each)
         placed = solve(training_problem(NETWORK, RECIPE, [offered], window_extra=1))
         found = cut(each, each, each)
-        assert (found is not None) == (not isinstance(placed, str) and placed.contributed), percent
+        assert (found is not None) == (not isinstance(placed, str) and placed.data_parallel), percent
         seen.add(found is not None)
         if found is not None:
             assert found.own_bytes <= each

@@ -203,7 +203,7 @@ class Effects:
         answer: Placement | str = event.answer
         if problem.twins and isinstance(answer, Placement):
             hosts = dict.fromkeys(answer.spots.values())
-            answer = replace(answer, twins={host: problem.twins[host] for host in hosts})
+            answer = replace(answer, standbys={host: problem.twins[host] for host in hosts})
         return answer
 
     # --- time -----------------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ def _of(owner: Owner, peer: PeerId, node: Node) -> str:
         return f"the session waits, because {owner.reason}"
     if not owner.state.placement or peer in owner.everybody():
         return ""
-    if owner.state.contributed:
+    if owner.state.data_parallel:
         return owner.contributors.obstacle(peer, node)
     if peer in owner.audits.wrong:
         return "its results for this session were wrong, or it has held up steps"
@@ -47,7 +47,7 @@ def _of(owner: Owner, peer: PeerId, node: Node) -> str:
 
 
 def _of_group(owner: Owner, peer: PeerId, node: Node) -> str:
-    if owner.state.contributed and owner.phase is not Phase.WAITING:
+    if owner.state.data_parallel and owner.phase is not Phase.WAITING:
         return _of(owner, peer, node)
     if not owner.recipe.gradient_bits:
         return "the session is a pipeline (it has no --gradient-bits), and pipelines use only the leader"

@@ -398,7 +398,7 @@ class PNodes:
             for v, host in owner.state.placement.items()
             if any(
                 s.peer == peer and s.incarnation == node.descriptor.incarnation
-                for s in (host, owner.state.twins.get(host.peer, host))
+                for s in (host, owner.state.standbys.get(host.peer, host))
             )
         ]
         colour = Colour.GONE if node.gone else node.pulse.colour(self._effects.now, self._effects.limits)

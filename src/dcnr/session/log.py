@@ -259,15 +259,26 @@ class SessionState:
     """Data of the newest :class:`~dcnr.session.events.Evaluated`; empty = nothing was evaluated."""
     authority: tuple[Signed, ...] = ()
     """In a community: the signed header of the newest ``Acquire``, which proves the epoch to PNodes."""
-    twins: Mapping[PeerId, Spot] = field(default_factory=dict)
-    """By host: the PNode that computes the same, in a session whose parts are computed twice, or the second updater."""
-    contributed: bool = False
-    """The placement only says who updates the weights. Any PNode may compute microbatches."""
+    standbys: Mapping[PeerId, Spot] = field(default_factory=dict)
+    """Per host, the PNode that can take its place without a rollback: its twin or the second updater. Stored as ``twins``."""
+    data_parallel: bool = False
+    """Whether the placement is data-parallel, so that it names only the updaters. Stored as ``contributed``."""
+
+    @property
+    def twins(self) -> Mapping[PeerId, Spot]:
+        """Per pipeline host, the PNode that computes the same stage redundantly."""
+        return {} if self.data_parallel else self.standbys
+
+    @property
+    def updaters(self) -> list[PeerId]:
+        """The one or two PNodes that apply data-parallel updates, the host first. A pipeline has none."""
+        if not self.data_parallel:
+            return []
+        return [next(iter(self.placement.values())).peer, *(spot.peer for spot in self.standbys.values())]
 
     @property
     def two_updaters(self) -> bool:
-        """Whether the host and its twin both update the weights of a session with contributors."""
-        return self.contributed and bool(self.twins)
+        return len(self.updaters) == 2
 
     def newest(self) -> Base:
         """The newest commit, or the initial state."""
@@ -300,8 +311,8 @@ class SessionState:
             "since": self.since,
             **({"validation": dict(self.validation)} if self.validation else {}),
             **({"authority": [signed_to_json(signed) for signed in self.authority]} if self.authority else {}),
-            **({"twins": {host: spot.to_json() for host, spot in self.twins.items()}} if self.twins else {}),
-            **({"contributed": True} if self.contributed else {}),
+            **({"twins": {host: spot.to_json() for host, spot in self.standbys.items()}} if self.standbys else {}),
+            **({"contributed": True} if self.data_parallel else {}),
         }
         if not self.extensions:
             return found
@@ -327,8 +338,8 @@ def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
         extensions=tuple(map(Extension.from_json, value.get("extensions", ()))),
         validation=dict(value.get("validation", {})),
         authority=tuple(map(signed_from_json, value.get("authority", ()))),
-        twins={PeerId(host): Spot.from_json(spot) for host, spot in value.get("twins", {}).items()},
-        contributed=bool(value.get("contributed", False)),
+        standbys={PeerId(host): Spot.from_json(spot) for host, spot in value.get("twins", {}).items()},
+        data_parallel=bool(value.get("contributed", False)),
     )
 
 
@@ -414,11 +425,11 @@ def _corrected(state: SessionState, after: int) -> SessionState:
 
 def _replaced(state: SessionState, lost: PeerId) -> SessionState:
     """The twin of a lost host takes its place. If a twin is lost, its host continues alone."""
-    by = state.twins.get(lost)
+    by = state.standbys.get(lost)
     return replace(
         state,
         placement={v: by if by and spot.peer == lost else spot for v, spot in state.placement.items()},
-        twins={host: spot for host, spot in state.twins.items() if lost not in (host, spot.peer)},
+        standbys={host: spot for host, spot in state.standbys.items() if lost not in (host, spot.peer)},
     )
 
 
@@ -433,8 +444,8 @@ def placed(
         window=window,
         base=base,
         keepers={},
-        twins={},
-        contributed=False,
+        standbys={},
+        data_parallel=False,
         state="running",
         reason="",
     )

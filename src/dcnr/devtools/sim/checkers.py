@@ -387,9 +387,9 @@ class Checkers:
     def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
         """Whether the loss of a PNode may cost a rollback, while these are affected by faults."""
         state = self.state
-        if not state.contributed:
+        if not state.data_parallel:
             return True
-        updaters = {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
+        updaters = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
         if self._working != state.instance:
             return peer in updaters or any(peer == keeper.peer for each in state.keepers.values() for keeper in each)
         return peer in updaters and updaters.issubset(affected)

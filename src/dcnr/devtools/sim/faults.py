@@ -192,7 +192,7 @@ class Faults:
     def _updater(self, fault: Fault) -> Process | None:
         """A host of the session, or its twin."""
         state = self._checkers(fault).state
-        peers = {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
+        peers = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
         found = [pnode for pnode in self._pnodes if pnode.peer in peers]
         return found[fault.second % len(found)] if found else None
 

@@ -155,7 +155,7 @@ def _solved_once(solve: Any) -> Any:
 def _scattered(solve: Any, draw: random.Random, problem: Problem) -> Any:
     """A random valid placement, if there is a solution."""
     answer = solve(problem)
-    if isinstance(answer, str) or answer.contributed:
+    if isinstance(answer, str) or answer.data_parallel:
         return answer
     network = problem.network
     classes = {c.numeric_class for c in problem.candidates if c.peer in set(answer.spots.values())}

@@ -14,7 +14,7 @@ from dcnr.machine import TensorRef
 _LEFT_OUT = frozenset(
     {"session", "data", "definition", "record", "token", "neighbours", "placement", "network", "recipe", "problem"}
     | {"relay", "reasons"}
-    | {"contributed", "shelf_token", "contributing_class", "member_bytes", "member_threads", "shares"}
+    | {"contributed", "data_parallel", "shelf_token", "contributing_class", "member_bytes", "member_threads", "shares"}
 )
 _LONG = 60
 

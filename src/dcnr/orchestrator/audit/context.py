@@ -79,7 +79,7 @@ class Context:
     @property
     def wanted(self) -> bool:
         """Whether hosts are to give receipts."""
-        return self.effects.community is not None and not self.log.state.contributed
+        return self.effects.community is not None and not self.log.state.data_parallel
 
     def segments(self, state: SessionState) -> tuple[Segment, ...]:
         """Those into which a placement divides the network."""

@@ -52,7 +52,7 @@ class Contributors:
         self._exchange.send()
         for one in self._peers.values():
             one.ready, one.brings = False, ()
-        if not self._owner.state.contributed:
+        if not self._owner.state.data_parallel:
             self.end()
 
     def end(self) -> None:
@@ -94,7 +94,7 @@ class Contributors:
         """Ask a PNode to contribute, if it can. It answers with what it has."""
         owner, effects = self._owner, self._owner.effects
         node, state = effects.nodes.usable(peer), owner.state
-        if node is None or not owner.running or not state.contributed or obstacle(owner, peer, node):
+        if node is None or not owner.running or not state.data_parallel or obstacle(owner, peer, node):
             return
         self._peers.setdefault(peer, Contributor())
         effects.send(
@@ -169,7 +169,7 @@ class Contributors:
     def state(self, peer: PeerId) -> m.ContributorState | None:
         """What a PNode does for the session, or why it does nothing. ``None`` = the placement is a pipeline, or the PNode is gone."""
         owner, node = self._owner, self._owner.effects.nodes.usable(peer)
-        if not owner.state.contributed or node is None:
+        if not owner.state.data_parallel or node is None:
             return None
         one = self._peers.get(peer)
         if one is None:
@@ -190,7 +190,7 @@ class Contributors:
     def advance(self) -> None:
         """Begin the next step, or go on with it."""
         owner, steps, publishing = self._owner, self._owner.steps, self._publishing
-        if steps is None or not owner.running or not owner.state.contributed:
+        if steps is None or not owner.running or not owner.state.data_parallel:
             return
         if publishing.versions.step < 0:
             if not publishing.busy:

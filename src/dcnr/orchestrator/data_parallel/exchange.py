@@ -66,7 +66,7 @@ class Exchange:
     def updaters(self) -> Sequence[PeerId]:
         """The host of the placement first."""
         state = self._owner.state
-        return [next(iter(state.placement.values())).peer, *(spot.peer for spot in state.twins.values())]
+        return [next(iter(state.placement.values())).peer, *(spot.peer for spot in state.standbys.values())]
 
     def storing(self) -> PeerId | None:
         """The updater whose line carries a checkpoint, or soon will."""

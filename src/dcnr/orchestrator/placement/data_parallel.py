@@ -200,7 +200,7 @@ def shared(problem: Problem, gradient_bits: int) -> Sharing | None:
     found = updated(problem, usable(problem)[0])
     if isinstance(found, str):
         return None
-    return Sharing(problem, (*dict.fromkeys(found.spots.values()), *found.twins.values()))
+    return Sharing(problem, (*dict.fromkeys(found.spots.values()), *found.standbys.values()))
 
 
 def _down(one: Candidate) -> float:

@@ -161,10 +161,14 @@ class Placement:
     why: Mapping[VNodeId, str]
     stages: Mapping[PeerId, Stage]
     """Times of the PNodes that host something, in the problem's order."""
-    twins: Mapping[PeerId, PeerId] = field(default_factory=dict)
-    """The PNode that computes the same as a host, if everything is computed twice, or the second updater."""
-    contributed: bool = False
-    """The host only updates the model: any PNode of its class may compute microbatches."""
+    standbys: Mapping[PeerId, PeerId] = field(default_factory=dict)
+    """Per host, the PNode that can take its place without a rollback: its twin or the second updater."""
+    data_parallel: bool = False
+    """Whether the host is only an updater, so that any PNode of its numeric class may compute microbatches."""
+
+    @property
+    def second_updater(self) -> PeerId | None:
+        return next(iter(self.standbys.values()), None) if self.data_parallel else None
 
     @property
     def reasons(self) -> dict[PeerId, str]:
@@ -177,11 +181,11 @@ def bytes_needed(
     recipe: Recipe,
     window: int,
     spots: Mapping[VNodeId, PeerId],
-    twins: Mapping[PeerId, PeerId],
+    standbys: Mapping[PeerId, PeerId],
     *,
-    contributed: bool = False,
+    data_parallel: bool = False,
 ) -> dict[PeerId, int]:
-    """Bytes that a placement needs on each PNode. ``contributed``: a host also needs room to compute microbatches, because there may be
+    """Bytes that a placement needs on each PNode. ``data_parallel``: a host also needs room to compute microbatches, because there may be
     nobody else."""
     needs = {
         peer: memory(
@@ -198,7 +202,7 @@ def bytes_needed(
         ).total
         for peer in dict.fromkeys(spots.values())
     }
-    if contributed:
+    if data_parallel:
         more = contributor_bytes(network, rows=recipe.rows, threads=1, delay=recipe.delay)
         needs = {peer: size + more for peer, size in needs.items()}
-    return needs | {twin: needs[host] for host, twin in twins.items()}
+    return needs | {standby: needs[host] for host, standby in standbys.items()}

@@ -148,8 +148,8 @@ def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
         window=1,
         why=dict.fromkeys(spots, why),
         stages=predicted(problem, spots),
-        twins={host.peer: second.peer} if second else {},
-        contributed=True,
+        standbys={host.peer: second.peer} if second else {},
+        data_parallel=True,
     )
 
 

@@ -140,7 +140,7 @@ class Clients:
             owner_addresses=addresses,
             name=owner.record.name,
             validation=json.dumps(validation) if (validation := owner.validation()) else "",
-            twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.twins.items()),
+            twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.standbys.items()),
             audits=() if self._ledger is None else self._ledger.audits(owner.id),
             unaudited=() if self._ledger is None else self._ledger.unaudited(owner.id),
             faults=() if self._ledger is None else self._ledger.faults(owner.id),

@@ -58,7 +58,7 @@ async def _adopt(owner: Owner) -> bool:
         log=owner.log,
         id=owner.id,
         hosts=owner.everybody(),
-        shelf_token=owner.peer_snapshots.token if owner.state.contributed else "",
+        shelf_token=owner.peer_snapshots.token if owner.state.data_parallel else "",
     )
     adoption, accepted = owner.takeover.adoption, await owner.takeover.accepted(owner.flows)
     base, instance, answers = owner.state.base, owner.state.instance, adoption.answers
@@ -84,7 +84,7 @@ async def _adopt(owner: Owner) -> bool:
         return True
     assert owner.steps is not None
     stateful = frozenset(s.peer for v, s in owner.state.placement.items() if owner.network.vnodes[v].parameters)
-    find = updated if owner.state.contributed else standing
+    find = updated if owner.state.data_parallel else standing
     found = find(adoption, owner.steps, owner.state.furthest().step, stateful)
     if found is None:
         for _, message in adoption.reports:
@@ -136,7 +136,7 @@ def _continue(owner: Owner, found: Standing, adoption: Adoption) -> None:
             owner.open(*key)  # Send it again to all hosts; those that have it will recognise it.
         owner.finish_if_done()
         owner.advance()
-    if owner.state.contributed:
+    if owner.state.data_parallel:
         owner.moves.began(found.done_step)
         # One updater may be a step ahead of the other.
         for peer, message in adoption.reports:
@@ -239,7 +239,7 @@ class Takeover:
                 acquire=self._log.acquired,
                 token=self._effects.token(f"objects/{self._id}/read"),
                 authority=self._log.state.authority,
-                batched=self._log.state.contributed or not self._log.state.twins,
+                batched=self._log.state.data_parallel or not self._log.state.twins,
                 shelf_token=self._shelf_token,
             )
             self._effects.send(peer, message)

@@ -84,7 +84,7 @@ class Failures:
             self._state_unreadable(vnode, reason)
             return
         # The loss of a machine or a process says nothing about the step. Hosts of a pipeline have neither, and could say so for ever.
-        if cause in ("member", "hang") and owner.state.contributed:
+        if cause in ("member", "hang") and owner.state.data_parallel:
             owner.placing.roll_back()
             return
         if final or cause == "divergence":

@@ -83,13 +83,13 @@ class History:
     def _count(self) -> None:
         """Tell the roster what the hosts of a pipeline and their twins have computed for a step."""
         owner, state = self._owner, self._owner.state
-        if state.contributed:
+        if state.data_parallel:
             return
         if self._shares[0] != state.last:
             self._shares = state.last, Counter()
             for vnode, spot in state.placement.items():
                 flops = TRAINING_FLOPS * owner.recipe.batch_size * owner.network.vnodes[vnode].flops_per_row
-                self._shares[1].update({each.peer: flops for each in (spot, state.twins.get(spot.peer, spot))})
+                self._shares[1].update({each.peer: flops for each in (spot, state.standbys.get(spot.peer, spot))})
         for peer, flops in self._shares[1].items():
             owner.effects.nodes.count(peer, flops)
 

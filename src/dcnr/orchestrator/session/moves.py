@@ -85,7 +85,7 @@ class Moves:
                 effects.flows.start(self._replace_leaving(problem))
         elif effects.now >= self._weigh_at and not owner.peer_snapshots.wanted:
             self._weigh_at = Instant(effects.now + effects.limits.rebalance_every_s)
-            if owner.state.contributed:
+            if owner.state.data_parallel:
                 self._pair_if_worthwhile()
                 return
             problem = self._problem()
@@ -165,7 +165,7 @@ class Moves:
         if done < limits.rebalance_steps or steps.done_step < owner.done_step():
             return  # Its speed is not known yet, or it computes steps again.
         self._weighed = problem
-        alone = set(now.values()) - state.twins.keys() if answer.twins else set()
+        alone = set(now.values()) - state.twins.keys() if answer.standbys else set()
         if alone:
             effects.emit("pairing", owner.id, {"peers": sorted(alone)})
             self._empty_pipeline()
@@ -197,9 +197,9 @@ class Moves:
 
     def _second(self, answer: Placement | str) -> PeerId | None:
         """The second updater of a placement in which the first one stays."""
-        if isinstance(answer, str) or not answer.contributed or answer.spots != self._owner.state.spots():
+        if isinstance(answer, str) or not answer.data_parallel or answer.spots != self._owner.state.spots():
             return None
-        return next(iter(answer.twins.values()), None)
+        return next(iter(answer.standbys.values()), None)
 
     def second_updater(self) -> str:
         """For people: what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""

@@ -203,7 +203,7 @@ class Owner:
 
     def everybody(self) -> dict[PeerId, Incarnation]:
         """The same, with their twins."""
-        return self.hosts() | {s.peer: s.incarnation for s in self.state.twins.values()}
+        return self.hosts() | {s.peer: s.incarnation for s in self.state.standbys.values()}
 
     def validation(self) -> Mapping[str, Any]:
         """Data of the newest evaluation."""
@@ -240,14 +240,14 @@ class Owner:
             window=self.state.window,
             twins=self.twins.pairs,
             counts=self.twins.counts,
-            audited=self.audits.wanted or self.state.contributed,
+            audited=self.audits.wanted or self.state.data_parallel,
         )
         self.times = self.steps.times
         return self.steps
 
     def advance(self) -> None:
         """Open microbatches up to the size of the window."""
-        if self.state.contributed:
+        if self.state.data_parallel:
             self.contributors.advance()
             return
         steps = self.steps
@@ -298,7 +298,7 @@ class Owner:
         self.contributors.lost(peer)
         if self.phase is Phase.ACQUIRING or self.phase not in ONGOING:
             return
-        updates = self.state.contributed and peer in self.everybody()
+        updates = self.state.data_parallel and peer in self.everybody()
         hosted = tuple(v for v, s in self.state.placement.items() if s.peer == peer or updates)
         if self.takeover is not None and self.takeover.goes_on_without(peer):
             return

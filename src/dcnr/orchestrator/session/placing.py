@@ -114,15 +114,15 @@ class Placing:
                 owner.recipe,
                 answer.window,
                 answer.spots,
-                answer.twins,
-                contributed=answer.contributed,
+                answer.standbys,
+                data_parallel=answer.data_parallel,
             )
             # A pair of a pipeline is one candidate.
             if everybody.has_room(
-                {peer: needs[peer] for peer in (needs if answer.contributed else answer.spots.values())},
-                groups=answer.contributed,
+                {peer: needs[peer] for peer in (needs if answer.data_parallel else answer.spots.values())},
+                groups=answer.data_parallel,
             ):
-                owner.effects.nodes.reserve(owner.id, needs, updates=answer.contributed)
+                owner.effects.nodes.reserve(owner.id, needs, updates=answer.data_parallel)
                 owner.recovery.reached("decided")
                 return answer
             # Another orchestrator has used the memory meanwhile, or a PNode was lost.
@@ -199,7 +199,7 @@ class Placing:
     async def _log(self, answer: Placement, base: Base | None = None) -> None:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
         owner, nodes = self._owner, self._owner.effects.nodes
-        peers = {*answer.spots.values(), *answer.twins.values()}
+        peers = {*answer.spots.values(), *answer.standbys.values()}
         if any(nodes.usable(peer) is None for peer in peers):
             self.place()
             return
@@ -208,7 +208,7 @@ class Placing:
                 peer=peer,
                 incarnation=nodes[peer].descriptor.incarnation,
                 worker=0,
-                numeric_class=offered.contributing_class if answer.contributed else offered.numeric_class,
+                numeric_class=offered.contributing_class if answer.data_parallel else offered.numeric_class,
             )
             for peer in peers
             for offered in [nodes[peer].capabilities]
@@ -219,9 +219,9 @@ class Placing:
         def body(index: LogIndex) -> dict[str, Any]:
             spots = {v: spot[peer] for v, peer in answer.spots.items()}
             state = placed(owner.state, index=index, placement=spots, window=answer.window, base=chosen)
-            twins = {host: spot[twin] for host, twin in answer.twins.items()}
-            state = replace(state, failures=failures, keepers=owner.peer_snapshots.logged(chosen), twins=twins)
-            state = replace(state, contributed=answer.contributed)
+            twins = {host: spot[twin] for host, twin in answer.standbys.items()}
+            state = replace(state, failures=failures, keepers=owner.peer_snapshots.logged(chosen), standbys=twins)
+            state = replace(state, data_parallel=answer.data_parallel)
             return {"folded": state.to_json(), "why": answer.reasons}
 
         if owner.state.last - owner.state.epoch >= owner.effects.limits.acquire_every:
@@ -274,15 +274,15 @@ class Placing:
         owner.begin_steps(base_step)
         owner.contributors.begin()
         owner.updaters.begin()
-        owner.effects.nodes.reserve(owner.id, self.needs(), updates=owner.state.contributed)
+        owner.effects.nodes.reserve(owner.id, self.needs(), updates=owner.state.data_parallel)
         owner.hosting.begin()
 
     def needs(self) -> dict[PeerId, int]:
         """Bytes that the logged placement needs on each PNode."""
         owner, state = self._owner, self._owner.state
-        twins = {host: spot.peer for host, spot in state.twins.items()}
+        twins = {host: spot.peer for host, spot in state.standbys.items()}
         return bytes_needed(
-            owner.network, owner.recipe, state.window, state.spots(), twins, contributed=state.contributed
+            owner.network, owner.recipe, state.window, state.spots(), twins, data_parallel=state.data_parallel
         )
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
@@ -301,11 +301,11 @@ class Placing:
         # After another refusal, nothing may be reserved there any more.
         needed = self.needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
-        if owner.state.contributed and not answer.missing_bytes:
+        if owner.state.data_parallel and not answer.missing_bytes:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-        for_memory = bool(answer.missing_bytes) or owner.state.contributed
+        for_memory = bool(answer.missing_bytes) or owner.state.data_parallel
         effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
 
@@ -372,6 +372,6 @@ def _events(
             vnodes={v: s.peer for v, s in state.placement.items()},
             why=dict(answer.why.items()),
             numeric_class=",".join(new),
-            twins={host: spot.peer for host, spot in state.twins.items()},
+            twins={host: spot.peer for host, spot in state.standbys.items()},
         ),
     )

@@ -296,7 +296,7 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._current = None
         state = self._log.state
         # A second updater keeps its base and the losses until there is a newer commit.
-        for peer in sorted({*self._owner.hosts(), *(s.peer for s in state.twins.values() if state.contributed)}):
+        for peer in sorted({*self._owner.hosts(), *state.updaters}):
             self._send_outcome(peer, base.step)
         size_bytes = sum(checkpoint.states[v].size_bytes for v in self._vnodes)
         self._owner.emit(

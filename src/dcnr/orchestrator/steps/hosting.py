@@ -76,13 +76,13 @@ class Hosting:
         self._holding |= self._updaters()
         self.unloaded = {spot.peer for vnode, spot in placement.items() if vnode in self._commits.stateful}
         self._with_snapshots |= {spot.peer for spot in placement.values()}
-        if self._log.state.contributed:
+        if self._log.state.data_parallel:
             self.unloaded |= self._updaters()
             self._with_snapshots |= self._updaters()
 
     def _updaters(self) -> set[PeerId]:
         state = self._log.state
-        return {spot.peer for spot in (*state.placement.values(), *state.twins.values())}
+        return {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
 
     def ticket(self, hosts: Collection[PeerId]) -> None:
         """Send tickets to the hosts of a new placement, and withdraw the session from the others."""
@@ -126,7 +126,7 @@ class Hosting:
         """``forget``: delete the session's data as well."""
         state = self._log.state
         # A previous owner may have replaced an updater.
-        replaced = peer not in self._updaters() if state.contributed else peer in self.replaced
+        replaced = peer not in self._updaters() if state.data_parallel else peer in self.replaced
         current = self._active() and not self.released and not replaced
         self._effects.send(
             peer,
@@ -159,7 +159,7 @@ class Hosting:
         if not active:
             self._with_snapshots.discard(peer)
         self.unwithdrawn.discard(peer)
-        if not active or peer not in (self._updaters() if state.contributed else state.spots().values()):
+        if not active or peer not in (self._updaters() if state.data_parallel else state.spots().values()):
             self._holding.discard(peer)
         return True
 

@@ -267,7 +267,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         """Open nothing beyond ``step`` until the move, for a limited time."""
         self._hold = step
         # A step with contributors can take longer than a session may stop.
-        self._deadline_pending = self._log.state.contributed
+        self._deadline_pending = self._log.state.data_parallel
         if not self._deadline_pending:
             self._limit_stop(step)
 

@@ -29,10 +29,10 @@ def tickets(
     """Make the ticket of ``peer``, a host or a twin, for the placement in ``state``. ``states``: the object of every VNode with parameters; ``None`` =
     it is initialised from the seed. ``held``: PNodes that keep states which are not in the store, in the order in which they are asked, and
     their token. ``shelf_token``: for what contributors and updaters send each other."""
-    token, mirrored = effects.token(f"objects/{id}/read"), {} if state.contributed else state.twins
-    of = next((host for host, twin in state.twins.items() if twin.peer == peer), peer)
+    token = effects.token(f"objects/{id}/read")
+    of = next((host for host, twin in state.standbys.items() if twin.peer == peer), peer)
     spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in state.placement.items()}
-    everybody = {spot.peer for spot in (*spots.values(), *state.placement.values(), *state.twins.values())}
+    everybody = {spot.peer for spot in (*spots.values(), *state.placement.values(), *state.standbys.values())}
     refs = [
         m.StateRef(
             vnode=v,
@@ -60,11 +60,11 @@ def tickets(
         states=tuple(refs),
         rows=record.recipe.rows,
         authority=state.authority,
-        receipts=effects.community is not None and not state.contributed,
-        twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in mirrored.items() if host != of),
-        held_back=of != peer and of in mirrored,
-        batched=not mirrored,
-        contributed=state.contributed,
-        shelf_token=shelf_token if state.contributed else "",
+        receipts=effects.community is not None and not state.data_parallel,
+        twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.twins.items() if host != of),
+        held_back=of != peer and of in state.twins,
+        batched=not state.twins,
+        contributed=state.data_parallel,
+        shelf_token=shelf_token if state.data_parallel else "",
         model_name=effects.model_name(record),
     )

@@ -112,7 +112,7 @@ class Intervals:
         """The state after a step is on two PNodes or in the store, and the step is done: an interval ends."""
         if self._log.state.instance == self._placed.instance:
             self._placed = self._log.state  # A twin may have taken the place of a host.
-        if self._placed.contributed:
+        if self._placed.data_parallel:
             return  # Its sums were audited within their steps, and its hosts give no receipts, even if a pipeline follows.
         spots = {spot.peer: spot for spot in self._placed.placement.values()}
         base = self.base or self._settled_base(spots, kept.step)
@@ -212,7 +212,7 @@ class Intervals:
         rollback is settled."""
         step = min([step, *(target.step for target in self._context.session.rollback_targets())])
         self._checks.forget(until=step)
-        for peer in sorted({*hosts, *(twin.peer for twin in self._log.state.twins.values())}):
+        for peer in sorted({*hosts, *(twin.peer for twin in self._log.state.standbys.values())}):
             self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.state.epoch, step=step))
 
     def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:

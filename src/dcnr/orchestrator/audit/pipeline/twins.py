@@ -96,8 +96,8 @@ class Twins:
 
     @property
     def pairs(self) -> Mapping[PeerId, Spot]:
-        """The twin of each host. Two updaters sign nothing: :mod:`dcnr.orchestrator.data_parallel.updaters` looks after them."""
-        return {} if self._log.state.contributed else self._log.state.twins
+        """The twin of each host."""
+        return self._log.state.twins
 
     def begin(self, base_step: int) -> None:
         """A placement starts."""
