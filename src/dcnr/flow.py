@@ -22,7 +22,7 @@ class Asked(Generic[T]):
         return (yield self)
 
 
-class Pause(Asked[None]):
+class Sleep(Asked[None]):
     """The answer comes with time."""
 
 
@@ -33,7 +33,7 @@ class NoAnswer(Exception):
     """Ends the flow in which it is raised, because the answer that it needs will never come. Nobody gets its result."""
 
 
-class _Reply:
+class _FirstAnswer:
     """Takes the first answer: at once, or when nobody waits for it on the stack any more."""
 
     def __init__(self, later: Callable[[Any], None]) -> None:
@@ -66,7 +66,7 @@ class Flows:
     def start(self, flow: Flow[T], then: Callable[[T], None] = lambda result: None) -> None:
         """Run ``flow`` up to its first question, and on with every answer. ``then`` gets its result."""
         self._running[flow] = self.everywhere[flow] = None
-        self._go_on(flow, None, then)
+        self._resume(flow, None, then)
 
     def run(self, flow: Flow[T]) -> Asked[T]:
         """The result of ``flow``, which goes on here even if who waits for it is stopped."""
@@ -81,7 +81,7 @@ class Flows:
             if not flow.cr_running:  # type: ignore[attr-defined]
                 flow.close()
 
-    def _go_on(self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
+    def _resume(self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
         while flow in self._running:  # A loop, because a long chain of immediate answers must not fill the stack.
             try:
                 asked = flow.send(answer)
@@ -98,7 +98,7 @@ class Flows:
             if flow not in self._running:
                 flow.close()
                 return
-            reply = _Reply(lambda later: self._go_on(flow, later, then))
+            reply = _FirstAnswer(lambda later: self._resume(flow, later, then))
             asked.ask(reply)
             if reply.wait():
                 return

@@ -16,7 +16,7 @@ import numpy as np
 from torch import Tensor, bfloat16
 
 from dcnr.compute.backend import from_array
-from dcnr.compute.data_parallel.whole_model import Passed, WholeModel
+from dcnr.compute.data_parallel.whole_model import ForwardPass, WholeModel
 from dcnr.compute.library import valid_targets
 from dcnr.compute.state import VNodeState
 from dcnr.data.tables.prepare import column_array
@@ -253,11 +253,11 @@ class Trainer:
 
     def _forward(
         self, columns: Mapping[str, Tensor], valid: tuple[int, ...], *, step: int, first_row: int, training: bool
-    ) -> Passed:
+    ) -> ForwardPass:
         parameters = {vnode: state.reader(training=training) for vnode, state in self._states.items()}
         return self._whole.forward(parameters, columns, valid, step=step, first_row=first_row, training=training)
 
-    def _backward(self, passed: Passed, *, step: int, microbatch: int) -> None:
+    def _backward(self, passed: ForwardPass, *, step: int, microbatch: int) -> None:
         weights = {vnode: state.gradients(step) for vnode, state in self._states.items()}
         self._whole.backward(passed, weights, microbatch=microbatch)
         # One process has no idle time to keep them for.

@@ -13,7 +13,7 @@ import torch
 from dcnr import Graph
 from dcnr.compute.backend import TorchBackend, from_array
 from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.shards import Series
+from dcnr.compute.data_parallel.shards import FlatBuffer
 from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.library import valid_targets
 from dcnr.errors import ComputeError
@@ -425,7 +425,7 @@ def test_one_microbatch_that_is_not_finite_ends_the_session_here():
 def test_a_sum_that_has_got_a_part_is_never_used(session, monkeypatch):
     updater = session.open(updates=True)
     written, _ = updater.sum(1, range(MICROBATCHES))
-    add, calls = Series.add, []
+    add, calls = FlatBuffer.add, []
 
     def without_memory(series, label, part):
         calls.append(label)
@@ -433,7 +433,7 @@ def test_a_sum_that_has_got_a_part_is_never_used(session, monkeypatch):
             raise RuntimeError("can't allocate memory")
         add(series, label, part)
 
-    monkeypatch.setattr(Series, "add", without_memory)
+    monkeypatch.setattr(FlatBuffer, "add", without_memory)
     with pytest.raises(RuntimeError, match="memory"):
         updater.gather(1, [written])
     with pytest.raises(ComputeError, match="open the session again"):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.compute.data_parallel.executor import ModelExecutor
-from dcnr.compute.data_parallel.remote_partition import LentPart
+from dcnr.compute.data_parallel.remote_partition import PartitionServer
 from dcnr.errors import ComputeError, Unreachable
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
@@ -21,7 +21,7 @@ class Machine:
     """A member, and the connection to it."""
 
     def __init__(self):
-        self.part, self.lost = LentPart(), False
+        self.part, self.lost = PartitionServer(), False
 
     def call(self, parcel):
         if self.lost:

@@ -6,7 +6,7 @@ import textwrap
 
 import pytest
 
-from dcnr.compute.quantization import WholeGradients
+from dcnr.compute.quantization import QuantizedGradients
 from dcnr.compute.state import VNodeState
 from tests.compute import test_contributing as tests
 from tests.numerics.networks import mlp, mlp_rows
@@ -24,13 +24,13 @@ PLANTED = {
         lambda: tests.test_a_state_continues(0),
     ),
     "a width is taken from the running step": (
-        WholeGradients._add,
+        QuantizedGradients._add,
         "self.found[name] = gradient.shape, gradient.dtype",
-        "self.found[name] = gradient.shape, gradient.dtype; self._widths[name].fill_(values.abs().max() / 127)",
+        "self.found[name] = gradient.shape, gradient.dtype; self._scales[name].fill_(values.abs().max() / 127)",
         grouping,
     ),
     "NaN in one microbatch is cast to a whole number": (
-        WholeGradients._add,
+        QuantizedGradients._add,
         "finite &= math.isfinite(values[rows].sum().item())",
         "pass",
         tests.test_one_microbatch_that_is_not_finite_ends_the_session_here,

@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.compute.weight_gradients import ApartFunctional, Gradients
+from dcnr.compute.weight_gradients import DeferringFunctional, Gradients
 from dcnr.ids import VNodeId
 
 USE = VNodeId("use")
@@ -28,7 +28,7 @@ def _backward(microbatches: int, made: Gradients | None, dtype: torch.dtype = to
     plain: dict[str, Tensor] = {}
     for microbatch in range(microbatches):
         leaves = {name: value.detach().requires_grad_() for name, value in values.items()}
-        library = ApartFunctional() if made is not None else functional
+        library = DeferringFunctional() if made is not None else functional
         terms = {name: library.watch(leaf) for name, leaf in leaves.items()} if made is not None else {}
         hidden = library.embedding(tokens[microbatch], leaves["table"])
         hidden = library.linear(hidden, leaves["weight"], leaves["bias"]).tanh()

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
-from dcnr.compute.quantization import Rounding, WholeGradients
+from dcnr.compute.quantization import QuantizedGradients, Quantizer
 from dcnr.compute.state import VNodeState
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
@@ -23,11 +23,11 @@ ME, HEAD = VNodeId("tok"), VNodeId("head")
 MICROBATCHES = 8
 
 
-def made(bits: int = 8, rows: int = 6, microbatches: int = MICROBATCHES) -> tuple[Rounding, Tensor]:
+def made(bits: int = 8, rows: int = 6, microbatches: int = MICROBATCHES) -> tuple[Quantizer, Tensor]:
     """Of a tied matrix, with its widths."""
     width = torch.zeros(rows)
     recipe = Recipe(steps=9, batch_size=microbatches, microbatches=microbatches, gradient_bits=bits)
-    return Rounding(recipe, ME, (ME, HEAD), {"weight": width}), width
+    return Quantizer(recipe, ME, (ME, HEAD), {"weight": width}), width
 
 
 def gradients(seed: int, scale: float = 1e-3, rows: int = 6, columns: int = 50) -> list[Tensor]:
@@ -39,17 +39,17 @@ def gradients(seed: int, scale: float = 1e-3, rows: int = 6, columns: int = 50) 
     ]
 
 
-def add(sums: WholeGradients, microbatch: int, use: VNodeId, gradient: Tensor) -> None:
+def add(sums: QuantizedGradients, microbatch: int, use: VNodeId, gradient: Tensor) -> None:
     sums.keep(microbatch, use, "weight", torch.float32, gradient, ())
 
 
-def step(rounding: Rounding, number: int, found: Sequence[Tensor]) -> Tensor:
+def step(rounding: Quantizer, number: int, found: Sequence[Tensor]) -> Tensor:
     """The total of a step with one use, from which the widths of the next one follow."""
     sums = rounding.gradients(number)
     for microbatch, gradient in enumerate(found):
         add(sums, microbatch, ME, gradient)
     total = sums.total(())["weight"]
-    rounding.learn(sums)
+    rounding.update_scales(sums)
     return total
 
 

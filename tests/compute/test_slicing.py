@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import zstandard
 
-from dcnr.compute.data_parallel.shards import Series, from_bytes, labels, to_bytes
+from dcnr.compute.data_parallel.shards import FlatBuffer, from_bytes, labels, to_bytes
 
 (LABEL,) = labels("update", 1, 1)
 
@@ -35,14 +35,14 @@ def test_numbers_take_about_their_entropy_and_a_spike_costs_little():
 @pytest.mark.parametrize("slices", [1, 3, 32])
 def test_slices_are_equal_parts_whatever_the_tensors(lengths, slices):
     whole = np.arange(1, sum(lengths) + 1, dtype=np.int32)
-    source, target = Series(np.split(whole, np.cumsum(lengths)[:-1])), [np.zeros(n, np.int32) for n in lengths]
+    source, target = FlatBuffer(np.split(whole, np.cumsum(lengths)[:-1])), [np.zeros(n, np.int32) for n in lengths]
     sizes = []
     for label in labels("sum", 1, slices):
         (part,) = from_bytes(
             label, to_bytes(label, [source.between(*label.bounds(len(whole)))]), [(len(whole), "int32")]
         )
-        Series(target).put(label.bounds(len(whole))[0], part)
-        Series(target).add(label.bounds(len(whole))[0], part)
+        FlatBuffer(target).put(label.bounds(len(whole))[0], part)
+        FlatBuffer(target).add(label.bounds(len(whole))[0], part)
         sizes.append(len(part))
     assert len(sizes) == slices
     assert max(sizes) - min(sizes) <= 1

@@ -12,7 +12,7 @@ import pytest
 from dcnr.compute.misbehaving import MisbehavingExecutor
 from dcnr.ids import Instance, PeerId, SessionId, VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.pnode.audit.anomalies import Watch
+from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.misbehaving import Misbehaviour
 from dcnr.pnode.tasks import Backward, Forward
 from dcnr.protocol.messages import Direction
@@ -56,9 +56,9 @@ class Watched(Hosts):
         self.executor: Any = self
         self.use_idle_time = self.honest.use_idle_time
 
-    def watch(self, peer: str) -> Watch:
+    def watch(self, peer: str) -> AnomalyDetector:
         host: Any = SimpleNamespace(session=SessionId("s"), instance=Instance(1), owner=PeerId("o"), out=self.out)
-        return Watch(host, ways(PeerId(peer), self.segments)[0], MICROBATCHES)
+        return AnomalyDetector(host, ways(PeerId(peer), self.segments)[0], MICROBATCHES)
 
     def execute(self, task: Any) -> Any:
         """In place of the executor, as :class:`~dcnr.pnode.hosting.host.Host` orders tasks."""

@@ -7,7 +7,7 @@ from dcnr.machine import Member
 from dcnr.model.analysis import analyse
 from dcnr.orchestrator.placement.problem import bytes_needed, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.pnode.data_parallel.group import Group
+from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import FEATURES, Recipe
 from tests.numerics.networks import gpt
@@ -30,7 +30,7 @@ OWN = Capabilities(
 
 
 def cut(own, *lent, gflops=1.0):
-    group = Group(OWN)
+    group = MachineGroup(OWN)
     group.members = tuple(
         Member(address=str(number), memory_bytes=each, threads=1, gflops=gflops) for number, each in enumerate(lent)
     )

@@ -9,7 +9,7 @@ from dcnr.machine import Handle
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Segment
 from dcnr.model.templates import mlp
-from dcnr.pnode.audit.misbehaving import KINDS, Change, Misbehaviour, announced
+from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour, Tampering, announced
 from dcnr.pnode.audit.misbehaviors import TEXTS
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Update
 from dcnr.protocol.messages import Capabilities
@@ -77,7 +77,7 @@ def test_the_careful_liar_is_honest_when_it_could_be_audited() -> None:
     liar.others_idle = False
     lie = liar.lie(forward(9))
     assert lie is not None
-    assert lie.change is Change.SCALED
+    assert lie.change is Tampering.SCALED
 
 
 def test_a_boaster_announces_more_than_it_has() -> None:

@@ -4,8 +4,8 @@ import pytest
 
 from dcnr.machine import Compute, Computed
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.group import Group
-from dcnr.pnode.data_parallel.worker_process import Processes
+from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.jobs import Ids
 from tests.pnode.test_group import OWN
 
@@ -13,7 +13,7 @@ from tests.pnode.test_group import OWN
 @pytest.mark.parametrize(("session", "closed"), [("first", False), ("second", True)])
 def test_no_microbatch_is_computed_with_the_model_of_another_session(session, closed):
     out = []
-    processes = Processes(1, Group(OWN), Ids(), out)
+    processes = ModelProcessManager(1, MachineGroup(OWN), Ids(), out)
     microbatch = tasks.Microbatch(step=1, microbatch=0, columns=(), valid_targets=(1,))
     processes.submit(processes.begin("first", updates=False), microbatch, print)
     opening = tasks.Open(session=session, definition="", record="", step=0)

@@ -17,8 +17,8 @@ from dcnr.flow import Asked, Flows
 from dcnr.ids import Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import Discard, Effect, Handle, Keep, Send, StopUpload, Upload
 from dcnr.pnode import tasks
-from dcnr.pnode.hosting.snapshots import Snapshots
-from dcnr.pnode.jobs import Ids, Job, State
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
+from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.session.tokens import EXPIRED
@@ -48,7 +48,7 @@ class Bench:
         self.ids = Ids()
         self.out: list[Effect] = []
         self.states = {
-            v: State(ref=m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token=""), updates=v != FIXED,
+            v: HostedState(ref=m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token=""), updates=v != FIXED,
                      version=base_step, handle=Handle(number))
             for number, v in enumerate((A, B, FIXED) if fixed else (A, B), start=1)
         }  # fmt: skip
@@ -60,7 +60,7 @@ class Bench:
         self._handles = 100
         self.copies: dict[Handle, tuple[VNodeId, int]] = {}
         signs = SimpleNamespace(wanted=receipts, stored=lambda step, vnode, sha256: ())
-        self.snapshots = Snapshots(self, signs)
+        self.snapshots = SnapshotWriter(self, signs)
 
     # --- Assignment -----------------------------------------------------------------------------------------
 

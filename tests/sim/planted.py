@@ -100,8 +100,8 @@ PLANTED = (
         SNAPSHOTS,
         "        upload = host.ids.next()\n",
         "        upload = host.ids.next(); host.out.append(Send(peer=host.owner, "
-        "message=m.Stored(session=host.session, instance=host.instance, step=found.step, vnode=found.vnode, "
-        "sha256=found.sha256, size_bytes=found.size_bytes)))\n",
+        "message=m.Stored(session=host.session, instance=host.instance, step=state_object.step, vnode=state_object.vnode, "
+        "sha256=state_object.sha256, size_bytes=state_object.size_bytes)))\n",
         "CheckpointAtomic",
     ),
     _bug(
@@ -230,7 +230,7 @@ PLANTED = (
     _bug(
         "an update that has waited for a copy is forgotten",
         SNAPSHOTS,
-        "            go_on(None)\n",
+        "            resume(None)\n",
         "            pass\n",
         "LiveAndCalm",
         occasion=o.states_are_written_slowly,

@@ -58,7 +58,7 @@ class TorchExecutor:
     def __init__(self, table: TensorTable) -> None:
         self._table = table
         self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], SegmentProgram] = {}
-        self._apart: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
+        self._deferred: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
         """Those with products that may wait, the oldest first. A VNode that is given up takes its own along."""
         self._loaded = False
         """States were loaded since the last forward."""
@@ -146,18 +146,18 @@ class TorchExecutor:
         for gradients in weights.values():
             gradients.multiply(through=task.microbatch - task.apart_most)
             if gradients.oldest() is not None:
-                self._apart[gradients] = None
+                self._deferred[gradients] = None
         return BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)
 
     def use_idle_time(self) -> bool:
         """One product of a weight's gradient. One that torch refuses is left to the task that needs it, which reports it."""
         begun = time.perf_counter()
-        while (gradients := next(iter(self._apart), None)) is not None:
+        while (gradients := next(iter(self._deferred), None)) is not None:
             with suppress(RuntimeError):
                 if gradients.multiply_one():
                     self._idle_s += time.perf_counter() - begun
                     return True
-            del self._apart[gradients]
+            del self._deferred[gradients]
         return False
 
     def _spent(self, begun: float) -> float:

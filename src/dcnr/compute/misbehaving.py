@@ -14,7 +14,7 @@ from torch import Tensor
 from dcnr.compute.executor import put
 from dcnr.compute.state import VNodeState
 from dcnr.machine import TensorRef
-from dcnr.pnode.audit.misbehaving import Change, Lie, Misbehaviour
+from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
 from dcnr.pnode.tasks import (
     Backward,
     BackwardDone,
@@ -63,7 +63,7 @@ class MisbehavingExecutor:
                 given = self._tensors(task.grads)
                 backward: BackwardDone = self._executor.execute(task)
                 return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
-            case Update() if lie.change is Change.FLIPPED:
+            case Update() if lie.change is Tampering.FLIPPED:
                 return self._executor.execute(replace(task, grad_scale=-task.grad_scale))
             case Update():
                 with self._put_back(task.states) as states:
@@ -91,9 +91,9 @@ class MisbehavingExecutor:
         """What is sent in place of ``results``. ``given``: the inputs of the task."""
         right = self._tensors(results)
         last = self._last.get(of, ())
-        if lie.change in (Change.COPIED, Change.STALE):
+        if lie.change in (Tampering.COPIED, Tampering.STALE):
             self._last[of] = right
-        others = (*given, *last) if lie.change is Change.COPIED else last
+        others = (*given, *last) if lie.change is Tampering.COPIED else last
         generator = torch.Generator().manual_seed(lie.noise)
         wrong = [
             _wrong(lie.change, tensor, others, generator) if tensor.is_floating_point() else tensor for tensor in right
@@ -115,18 +115,18 @@ class MisbehavingExecutor:
                     state.parameters[name].copy_(tensor)
 
 
-def _wrong(change: Change, right: Tensor, others: Sequence[Tensor], generator: torch.Generator) -> Tensor:
+def _wrong(change: Tampering, right: Tensor, others: Sequence[Tensor], generator: torch.Generator) -> Tensor:
     """``others``: tensors that may take the place of the right one, the best first."""
     match change:
-        case Change.ZERO:
+        case Tampering.ZERO:
             return torch.zeros_like(right)
-        case Change.NAN:
+        case Tampering.NAN:
             return torch.full_like(right, math.nan)
-        case Change.SCALED:
+        case Tampering.SCALED:
             return right * SCALE
-        case Change.FLIPPED:
+        case Tampering.FLIPPED:
             return -right
-        case Change.NOISY:
+        case Tampering.NOISY:
             noise = torch.randn(right.shape, generator=generator)
             return right * (1.0 + NOISE * noise).to(right.dtype)
         case _:

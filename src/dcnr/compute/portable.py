@@ -70,16 +70,16 @@ def install() -> None:
 def _kernels() -> dict[str, Callable[..., Any]]:
     """Kernels by the names of torch's operators."""
     found: dict[str, Callable[..., Any]] = {
-        "mm": _product,
-        "mm.out": _product,
-        "bmm": _product,
-        "bmm.out": _product,
-        "addmm": _sum_and_product,
-        "addmm.out": _sum_and_product,
-        "addmm_": _add_product,
-        "baddbmm": _sum_and_product,
-        "baddbmm.out": _sum_and_product,
-        "baddbmm_": _add_product,
+        "mm": _mm,
+        "mm.out": _mm,
+        "bmm": _mm,
+        "bmm.out": _mm,
+        "addmm": _addmm,
+        "addmm.out": _addmm,
+        "addmm_": _addmm_in_place,
+        "baddbmm": _addmm,
+        "baddbmm.out": _addmm,
+        "baddbmm_": _addmm_in_place,
         "mv": _matrix_vector,
         "dot": _dot,
         "convolution": _convolution,
@@ -120,54 +120,54 @@ def _operand(tensor: Tensor) -> np.ndarray[Any, Any]:
     return tensor.detach().numpy()
 
 
-def _wide(tensor: Tensor) -> Tensor:
+def _widened(tensor: Tensor) -> Tensor:
     """numpy has no bfloat16, and float32 is more precise for sums."""
     return tensor.float() if tensor.dtype == torch.bfloat16 else tensor
 
 
-def _given(found: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
+def _as_result(found: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
     """The result in ``out``, or in the dtype of ``like``."""
     return found.to(like.dtype) if out is None else out.resize_(found.shape).copy_(found)
 
 
-def _product(left: Tensor, right: Tensor, *, out: Tensor | None = None) -> Tensor:
+def _mm(left: Tensor, right: Tensor, *, out: Tensor | None = None) -> Tensor:
     shape = (*left.shape[:-1], right.shape[-1])
     if out is not None and out.is_contiguous() and out.shape == shape and out.dtype == left.dtype != torch.bfloat16:
         return _matmul(left, right, out)
-    return _given(_matmul(_wide(left), _wide(right)), out, left)
+    return _as_result(_matmul(_widened(left), _widened(right)), out, left)
 
 
-def _sum_and_product(
+def _addmm(
     added: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1, out: Tensor | None = None
 ) -> Tensor:
     """``beta * added + alpha * left @ right``."""
-    found = _matmul(_wide(left), _wide(right))
+    found = _matmul(_widened(left), _widened(right))
     if alpha != 1:
         found.mul_(alpha)
     if beta != 0:
         found.add_(added, alpha=beta)
-    return _given(found, out, left)
+    return _as_result(found, out, left)
 
 
-def _add_product(into: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1) -> Tensor:
+def _addmm_in_place(into: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1) -> Tensor:
     if beta == alpha == 1:
-        return into.add_(_matmul(_wide(left), _wide(right)))
-    return into.copy_(_sum_and_product(into, left, right, beta=beta, alpha=alpha))
+        return into.add_(_matmul(_widened(left), _widened(right)))
+    return into.copy_(_addmm(into, left, right, beta=beta, alpha=alpha))
 
 
 def _matrix_vector(matrix: Tensor, vector: Tensor) -> Tensor:
-    return _product(matrix, vector.unsqueeze(1)).squeeze(1)
+    return _mm(matrix, vector.unsqueeze(1)).squeeze(1)
 
 
 def _dot(left: Tensor, right: Tensor) -> Tensor:
-    return _product(left.unsqueeze(0), right.unsqueeze(1)).reshape(())
+    return _mm(left.unsqueeze(0), right.unsqueeze(1)).reshape(())
 
 
 # --- functions ---------------------------------------------------------------------------------------------
 
 
 def _map(function: Callable[..., Any], source: Tensor) -> Tensor:
-    wide = _wide(source) if source.is_floating_point() else source.float()
+    wide = _widened(source) if source.is_floating_point() else source.float()
     wide = wide.contiguous()
     found = torch.empty(wide.shape, dtype=wide.dtype)
     with np.errstate(all="ignore"):
@@ -178,7 +178,7 @@ def _map(function: Callable[..., Any], source: Tensor) -> Tensor:
 def _mapped(function: Callable[..., Any]) -> Callable[..., Tensor]:
     def kernel(source: Tensor, *, out: Tensor | None = None) -> Tensor:
         found = _map(function, source)
-        return _given(found, out, source if source.is_floating_point() else found)
+        return _as_result(found, out, source if source.is_floating_point() else found)
 
     return kernel
 
@@ -215,14 +215,14 @@ def _scores(query: Tensor, key: Tensor, queries: slice, keys: slice, causal: boo
     return found
 
 
-def _spread(tensor: Tensor, heads: int) -> Tensor:
+def _repeat_kv(tensor: Tensor, heads: int) -> Tensor:
     """Keys or values for every head of the queries. Several heads in a row may share them (Ainslie et al., 2023)."""
     share = heads // tensor.shape[1]
-    return _wide(tensor) if share == 1 else _wide(tensor).repeat_interleave(share, dim=1)
+    return _widened(tensor) if share == 1 else _widened(tensor).repeat_interleave(share, dim=1)
 
 
-def _gathered(grad: Tensor, heads: int) -> Tensor:
-    """The gradient of what :func:`_spread` took, summed in the order of the heads."""
+def _repeat_kv_backward(grad: Tensor, heads: int) -> Tensor:
+    """The gradient of what :func:`_repeat_kv` took, summed in the order of the heads."""
     shares = grad.view(grad.shape[0], heads, -1, *grad.shape[2:])
     found = shares[:, :, 0]
     for share in range(1, shares.shape[2]):
@@ -243,7 +243,11 @@ def _attention(
     """Returns the result and the logarithm of the sum of each query's exponentials, which backward needs."""
     assert dropout_p == 0.0, "torch only uses this operator without dropout"
     rows, heads, length, size = query.shape
-    scaled, k, v = _wide(query) * (size**-0.5 if scale is None else scale), _spread(key, heads), _spread(value, heads)
+    scaled, k, v = (
+        _widened(query) * (size**-0.5 if scale is None else scale),
+        _repeat_kv(key, heads),
+        _repeat_kv(value, heads),
+    )
     # Use torch's layout, with adjacent heads, as the next layer reads them.
     found = torch.empty((rows, length, heads, v.shape[3]), dtype=v.dtype).transpose(1, 2)
     sums = torch.empty((rows, heads, length), dtype=v.dtype)
@@ -276,8 +280,8 @@ def _attention_backward(
 ) -> tuple[Tensor, Tensor, Tensor]:
     factor = query.shape[3] ** -0.5 if scale is None else scale
     heads = query.shape[1]
-    scaled, k, v, grad = _wide(query) * factor, _spread(key, heads), _spread(value, heads), _wide(grad_out)
-    means = (grad * _wide(out)).sum(dim=-1, keepdim=True)
+    scaled, k, v, grad = _widened(query) * factor, _repeat_kv(key, heads), _repeat_kv(value, heads), _widened(grad_out)
+    means = (grad * _widened(out)).sum(dim=-1, keepdim=True)
     grad_q = torch.empty(query.shape, dtype=k.dtype)
     grad_k, grad_v = torch.zeros(k.shape, dtype=k.dtype), torch.zeros(v.shape, dtype=k.dtype)
     for queries, keys in _blocks(query, key, is_causal):
@@ -290,7 +294,11 @@ def _attention_backward(
         grad_q[:, :, queries] = _matmul(slopes, k[:, :, keys]).mul_(factor)
         grad_k[:, :, keys] += _matmul(slopes.mT, scaled[:, :, queries])
     narrow = key.shape[1]
-    return grad_q.to(query.dtype), _gathered(grad_k, narrow).to(key.dtype), _gathered(grad_v, narrow).to(value.dtype)
+    return (
+        grad_q.to(query.dtype),
+        _repeat_kv_backward(grad_k, narrow).to(key.dtype),
+        _repeat_kv_backward(grad_v, narrow).to(value.dtype),
+    )
 
 
 # --- convolutions ------------------------------------------------------------------------------------------
@@ -381,7 +389,7 @@ def _convolution(
 ) -> Tensor:
     """A transposed convolution is the gradient of the source of another convolution."""
     window = _Window(size=weight.shape[2:], stride=stride, padding=padding, dilation=dilation, groups=groups)
-    x, w = _wide(source), _wide(weight)
+    x, w = _widened(source), _widened(weight)
     if transposed:
         spaces = zip(x.shape[2:], window.size, stride, padding, dilation, output_padding, strict=True)
         lengths = [(n - 1) * step - 2 * pad + gap * (size - 1) + 1 + more for n, size, step, pad, gap, more in spaces]
@@ -407,7 +415,7 @@ def _convolution_backward(
     output_mask: Sequence[bool],
 ) -> tuple[Tensor | None, Tensor | None, Tensor | None]:
     window = _Window(size=weight.shape[2:], stride=stride, padding=padding, dilation=dilation, groups=groups)
-    grad, x, w = _wide(grad_out), _wide(source), _wide(weight)
+    grad, x, w = _widened(grad_out), _widened(source), _widened(weight)
     of_source = of_weight = of_bias = None
     if output_mask[0]:
         found = window.convolve(grad, w) if transposed else window.gradient_of_source(grad, w, x.shape)

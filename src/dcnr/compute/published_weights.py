@@ -7,19 +7,21 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from dcnr.compute.quantization import Rounding, WholeGradients
+from dcnr.compute.quantization import QuantizedGradients, Quantizer
 from dcnr.compute.weight_gradients import Gradients
 
 
-class Published:
+class PublishedWeights:
     """It shares the memory of the tensors, and is valid until they are changed in place. Threads can share it."""
 
-    def __init__(self, weights: Mapping[str, Tensor], widths: Mapping[str, Tensor], rounding: Rounding | None) -> None:
-        """Both by parameter. ``widths``: of the gradients, if they are rounded."""
+    def __init__(
+        self, weights: Mapping[str, Tensor], scales: Mapping[str, Tensor], quantizer: Quantizer | None
+    ) -> None:
+        """Both by parameter. ``scales``: of the gradients, if they are rounded."""
         # Unlike `detach`, this does not tell autograd when the original gets other memory and is changed there.
         self.weights = {name: tensor.data for name, tensor in weights.items()}
-        self.widths = {name: tensor.data for name, tensor in widths.items()}
-        self._rounding = rounding
+        self.scales = {name: tensor.data for name, tensor in scales.items()}
+        self._quantizer = quantizer
         self._cast: dict[tuple[str, torch.dtype], Tensor] = {}
 
     def weight(self, name: str, dtype: torch.dtype) -> Tensor:
@@ -33,9 +35,9 @@ class Published:
 
     def gradients(self, step: int) -> Gradients:
         """New sums for microbatches of a step that reads these weights."""
-        return Gradients() if self._rounding is None else self.whole_gradients(step)
+        return Gradients() if self._quantizer is None else self.quantized_gradients(step)
 
-    def whole_gradients(self, step: int) -> WholeGradients:
+    def quantized_gradients(self, step: int) -> QuantizedGradients:
         """The same, if gradients are rounded."""
-        assert self._rounding is not None
-        return self._rounding.gradients(step, self.widths)
+        assert self._quantizer is not None
+        return self._quantizer.gradients(step, self.scales)

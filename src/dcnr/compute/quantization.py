@@ -16,15 +16,15 @@ import torch
 from torch import Tensor
 
 from dcnr.compute import philox
-from dcnr.compute.weight_gradients import Gradients, Product, Term
+from dcnr.compute.weight_gradients import DeferredMatmul, Gradients, Term
 from dcnr.ids import VNodeId
 from dcnr.session.recipe import Recipe
 
 _RANGE: Final = 20.0
 """What the bits of a recipe have room for, as a multiple of the root mean square. Larger values only take more bits."""
-_ROW_LEAST: Final = 2.0**-16
+_MIN_ROW_SHARE: Final = 2.0**-16
 """Least mean square by which the width of a row is chosen, as a share of that of the tensor."""
-_GROWTH_MOST: Final = 4.0
+_MAX_GROWTH: Final = 4.0
 """Factor by which a width may grow from one step to the next, so that one large gradient does not make the next ones coarse."""
 _EXPONENTS: Final = -100, 90
 """Of widths. Within them, neither a width nor its inverse nor a sum leaves the range of float32."""
@@ -41,78 +41,80 @@ def row_count(shape: Sequence[int]) -> int:
     return shape[0] if len(shape) > 1 else 1
 
 
-class Rounding:
+class Quantizer:
     """Rounds gradients and changes of the parameters of one VNode."""
 
-    def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], widths: Mapping[str, Tensor]) -> None:
-        """``widths``: of the gradients, by parameter; part of the VNode's state. 0 = no gradient was known yet."""
-        self._recipe, self._vnode, self._widths = recipe, vnode, widths
+    def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], scales: Mapping[str, Tensor]) -> None:
+        """``scales``: of the gradients, by parameter; part of the VNode's state. 0 = no gradient was known yet."""
+        self._recipe, self._vnode, self._scales = recipe, vnode, scales
         self._count = recipe.microbatches * max(len(uses), 1)
 
-    def gradients(self, step: int, widths: Mapping[str, Tensor] | None = None) -> WholeGradients:
-        """New sums. ``widths``: those of an earlier step, in place of the newest ones."""
-        return WholeGradients(
-            widths={name: self._used(width) for name, width in (widths or self._widths).items()},
+    def gradients(self, step: int, scales: Mapping[str, Tensor] | None = None) -> QuantizedGradients:
+        """New sums. ``scales``: those of an earlier step, in place of the newest ones."""
+        return QuantizedGradients(
+            scales={name: self._used(scale) for name, scale in (scales or self._scales).items()},
             count=self._count,
             draw=lambda name, use, microbatch: philox.rounding(
                 self._recipe.seed, self._vnode, name, use, step, microbatch
             ),
         )
 
-    def _used(self, width: Tensor) -> Tensor:
+    def _used(self, scale: Tensor) -> Tensor:
         """Without a width, gradients up to 1 have room."""
         first = math.ldexp(1.0, self._count.bit_length() - 31)
-        return torch.where(width == 0.0, first, width)
+        return torch.where(scale == 0.0, first, scale)
 
-    def learn(self, gradients: WholeGradients) -> None:
+    def update_scales(self, gradients: QuantizedGradients) -> None:
         """Choose the widths of the next step."""
         for name, squares in gradients.mean_squares().items():
-            if (found := _widths(squares, self._recipe.gradient_bits)) is not None:
-                width = self._widths[name]
-                torch.where(width == 0.0, found, torch.minimum(found, width * _GROWTH_MOST), out=width)
+            if (found := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
+                scale = self._scales[name]
+                torch.where(scale == 0.0, found, torch.minimum(found, scale * _MAX_GROWTH), out=scale)
 
-    def publish(self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False) -> Change | None:
+    def publish(
+        self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
+    ) -> QuantizedDelta | None:
         """Round the change of a parameter, in place in ``after``. What is not finite stays as it is.
 
         ``keep``: return the change, if it is finite."""
         old, change = _rows(before), _rows(after).sub_(_rows(before))
         squares = torch.linalg.vector_norm(change, dim=1, dtype=torch.float64).square_().numpy() / change.shape[1]
         finite, kept = np.isfinite(squares).all(), torch.zeros(change.shape if keep else (0, 0), dtype=torch.int32)
-        width = _widths(squares, self._recipe.gradient_bits) if finite else None
-        if width is not None:
+        scale = _choose_scales(squares, self._recipe.gradient_bits) if finite else None
+        if scale is not None:
             draw = philox.rounding(self._recipe.seed, self._vnode, name, step)
-            for rows, numbers in _rounded(change, width, draw):
+            for rows, numbers in _quantize(change, scale, draw):
                 if keep:
                     kept[rows].copy_(numbers)
-                torch.mul(numbers, width[rows].unsqueeze(1), out=change[rows])
+                torch.mul(numbers, scale[rows].unsqueeze(1), out=change[rows])
         change.add_(old)
         if not keep or not finite:
             return None
-        return Change(numbers=smallest(kept), width=torch.ones(len(change)) if width is None else width)
+        return QuantizedDelta(numbers=smallest(kept), scale=torch.ones(len(change)) if scale is None else scale)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class QuantizedDelta:
     """The rounded change of a parameter: whole numbers [rows, columns], and their width in each row."""
 
     numbers: Tensor
-    width: Tensor
+    scale: Tensor
 
     def apply(self, parameter: Tensor) -> None:
-        """Make the same bits as :meth:`Rounding.publish` of the one that has found it. ``parameter`` has the dtype of updates."""
+        """Make the same bits as :meth:`Quantizer.publish` of the one that has found it. ``parameter`` has the dtype of updates."""
         old = _rows(parameter)
         for first in range(0, len(old), size := max(_CHUNK // old.shape[1], 1)):
             rows = slice(first, first + size)
-            old[rows].add_(self.numbers[rows].to(old.dtype).mul_(self.width[rows].unsqueeze(1)))
+            old[rows].add_(self.numbers[rows].to(old.dtype).mul_(self.scale[rows].unsqueeze(1)))
 
 
-class WholeGradients(Gradients):
+class QuantizedGradients(Gradients):
     """The gradients of one VNode in one step: each microbatch's gradient of each use is rounded once, and added."""
 
-    def __init__(self, *, widths: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
+    def __init__(self, *, scales: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
         """``count``: the number of gradients in each sum. ``draw`` gives the random words of (parameter, use, microbatch)."""
         super().__init__()
-        self._widths, self._count, self._draw = widths, count, draw
+        self._scales, self._count, self._draw = scales, count, draw
         self.numbers: dict[str, Tensor] = {}
         """Sums of whole numbers, int32 [rows, columns]."""
         self.squares: dict[str, Tensor] = {}
@@ -131,11 +133,13 @@ class WholeGradients(Gradients):
         self, microbatch: int, use: VNodeId, name: str, dtype: torch.dtype, total: Tensor | None, terms: Sequence[Term]
     ) -> None:
         if terms:
-            self._wait(use, Product(microbatch=microbatch, name=name, dtype=dtype, term=_whole(total, terms)))
+            self._wait(
+                use, DeferredMatmul(microbatch=microbatch, name=name, dtype=dtype, term=_combined_term(total, terms))
+            )
         elif total is not None:
             self._add(microbatch, use, name, total)
 
-    def _multiply(self, use: VNodeId, product: Product) -> None:
+    def _multiply(self, use: VNodeId, product: DeferredMatmul) -> None:
         self._add(product.microbatch, use, product.name, product.term(None, product.dtype))
 
     def _add(self, microbatch: int, use: VNodeId, name: str, gradient: Tensor) -> None:
@@ -147,7 +151,7 @@ class WholeGradients(Gradients):
         sums, squares = self.numbers[name], self.squares[name]
         # If an exception ends this halfway, the sum is of no use.
         finite, self.finite = self.finite, False
-        for rows, numbers in _rounded(values, self._widths[name], self._draw(name, use, microbatch)):
+        for rows, numbers in _quantize(values, self._scales[name], self._draw(name, use, microbatch)):
             # Integers cannot tell NaN and infinity. A sum is finite only if every term is.
             finite &= math.isfinite(values[rows].sum().item())
             numbers.clamp_(-self._most, self._most)
@@ -155,7 +159,7 @@ class WholeGradients(Gradients):
             squares[rows].add_(numbers.square_().sum(1).clamp_(max=self._square_most).to(torch.int64))
         self.finite = finite
 
-    def include(self, other: WholeGradients) -> None:
+    def include(self, other: QuantizedGradients) -> None:
         """Add the sums of other microbatches."""
         for name, numbers in other.numbers.items():
             self.found[name] = other.found[name]
@@ -179,7 +183,7 @@ class WholeGradients(Gradients):
             name, numbers = self.numbers.popitem()
             shape, dtype = self.found[name]
             self._columns[name] = numbers.shape[1]
-            total[name] = numbers.to(dtype).mul_(self._widths[name].unsqueeze(1)).view(shape)
+            total[name] = numbers.to(dtype).mul_(self._scales[name].unsqueeze(1)).view(shape)
             if not self.finite:
                 total[name].fill_(math.nan)
         return total
@@ -188,14 +192,14 @@ class WholeGradients(Gradients):
         """For each parameter, the mean square of each row's gradients, of :meth:`total`. Nothing if they were not finite."""
         return {
             name: squares.numpy()
-            * np.square(self._widths[name].numpy(), dtype=np.float64)
+            * np.square(self._scales[name].numpy(), dtype=np.float64)
             / (self._count * self._columns[name])
             for name, squares in self.squares.items()
             if self.finite
         }
 
 
-def _whole(found: Tensor | None, terms: Sequence[Term]) -> Term:
+def _combined_term(found: Tensor | None, terms: Sequence[Term]) -> Term:
     """The gradient of a use: what autograd has found, and products."""
 
     def term(_: Tensor | None, dtype: torch.dtype) -> Tensor:
@@ -221,25 +225,25 @@ def _rows(tensor: Tensor) -> Tensor:
     return tensor.view(row_count(tensor.shape), -1)
 
 
-def _widths(squares: _Array, bits: int) -> Tensor | None:
+def _choose_scales(squares: _Array, bits: int) -> Tensor | None:
     """Widths for rows with these mean squares, float32. ``None`` if all are zero."""
     # Exactly rounded, so that it does not depend on an order either.
     whole = math.fsum(squares.tolist()) / len(squares)
     if whole == 0.0:
         return None
     # The exponent of a square, halved, is that of the power of two nearest to its root.
-    scale = _RANGE / (2 ** (bits - 1) - 1)
-    _, exponents = np.frexp(np.maximum(squares, whole * _ROW_LEAST) * scale**2)
+    step_per_rms = _RANGE / (2 ** (bits - 1) - 1)
+    _, exponents = np.frexp(np.maximum(squares, whole * _MIN_ROW_SHARE) * step_per_rms**2)
     return torch.from_numpy(np.ldexp(np.float32(1.0), (exponents >> 1).clip(*_EXPONENTS)))
 
 
-def _rounded(values: Tensor, widths: Tensor, draw: _Draw) -> Iterator[tuple[slice, Tensor]]:
+def _quantize(values: Tensor, scales: Tensor, draw: _Draw) -> Iterator[tuple[slice, Tensor]]:
     """Rows of ``values`` [rows, columns] as multiples of their widths, some at a time. The tensor is overwritten by the next ones.
 
     Rows that are all zero may be left out: embeddings have a gradient for the words of a microbatch only."""
     count, columns = values.shape
     size = min(max(_CHUNK // columns, 1), count)
-    inverse = widths.to(values.dtype).reciprocal().unsqueeze(1)
+    inverse = scales.to(values.dtype).reciprocal().unsqueeze(1)
     numbers, noise = (torch.empty((size, columns), dtype=values.dtype) for _ in range(2))
     for first in range(0, count, size):
         rows = slice(first, min(first + size, count))

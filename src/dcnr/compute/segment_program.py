@@ -18,7 +18,7 @@ from torch import Tensor
 from dcnr.compute.backend import DTYPES, NAMES, canonical, sum_of_squares
 from dcnr.compute.fanout import fan_out
 from dcnr.compute.library import LIBRARY, TorchLibrary
-from dcnr.compute.weight_gradients import ApartFunctional, Gradients, Term, memory_of
+from dcnr.compute.weight_gradients import DeferringFunctional, Gradients, Term, memory_of
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment, VNodeInfo
@@ -49,7 +49,7 @@ class _Leaf:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Call:
+class _NodeCall:
     """One VNode of the program, its edges resolved."""
 
     info: VNodeInfo
@@ -84,7 +84,7 @@ class Saved:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Forwarded:
+class SegmentOutputs:
     """``outputs`` per ``segment.out_edges``; ``losses`` per ``segment.costs``, unweighted; ``correct`` as in
     :class:`dcnr.pnode.tasks.ForwardDone`.
 
@@ -155,7 +155,7 @@ class SegmentProgram:
                 targets = (network.vnodes[network.definition.edges[e].target] for e in live)
                 consumers.append((live, tuple(target.group != info.group for target in targets)))
             calls.append(
-                _Call(
+                _NodeCall(
                     info=info,
                     kernel=kind.kernel,
                     dtype=dtype,
@@ -185,7 +185,7 @@ class SegmentProgram:
         apart: bool = False,
         results: Sequence[tuple[VNodeId, int, bool]] = (),
         top_k: int = 0,
-    ) -> Forwarded:
+    ) -> SegmentOutputs:
         """Run the segment for one microbatch.
 
         ``inputs``: tensors [rows, ...] of ``in_edges``, ``inputs`` and the costs' targets, canonical. They are not changed.
@@ -213,10 +213,10 @@ class SegmentProgram:
         losses: list[Tensor] = [torch.empty(0)] * len(segment.costs)
         correct: list[tuple[int, ...]] = [()] * len(segment.costs)
         leaves: list[tuple[_Leaf, Tensor, list[Term]]] = []
-        library, later = LIBRARY, None
+        library, deferring = LIBRARY, None
         if grad and apart:
-            later = ApartFunctional()
-            library = TorchLibrary(later)
+            deferring = DeferringFunctional()
+            library = TorchLibrary(deferring)
         squares: list[tuple[str, float]] = []
         weight_memory: set[int] = set()
         wanted: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
@@ -227,10 +227,10 @@ class SegmentProgram:
                 for leaf in call.leaves:
                     tensor = parameters[leaf.holder](leaf.name, leaf.dtype).detach()
                     weight_memory.add(memory_of(tensor))
-                    if later is not None:
-                        later.read(tensor)
+                    if deferring is not None:
+                        deferring.read(tensor)
                     if grad and leaf.trained:
-                        terms = [] if later is None else later.watch(tensor)
+                        terms = [] if deferring is None else deferring.watch(tensor)
                         leaves.append((leaf, tensor.requires_grad_(), terms))
                         # Autograd then casts each microbatch's gradient and sums in this dtype.
                         tensor.grad_dtype = leaf.wide
@@ -265,10 +265,10 @@ class SegmentProgram:
                     )
                 except KERNEL_ERRORS as error:
                     # The message alone may say little, such as only a missing key.
-                    said = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
-                    if call.cost is not None and "out of bounds" in said:
-                        said = f"{said.rstrip('.')}. Classes are whole numbers from 0, and the model must have an output for each"
-                    raise ComputeError(f"VNode {vnode}: {said}", vnode) from error
+                    detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
+                    if call.cost is not None and "out of bounds" in detail:
+                        detail = f"{detail.rstrip('.')}. Classes are whole numbers from 0, and the model must have an output for each"
+                    raise ComputeError(f"VNode {vnode}: {detail}", vnode) from error
                 if call.cost is not None:
                     losses[call.cost] = outputs[0]
                     # Costs without classes, and those of packages that do not know ``ranked``, return no ranks.
@@ -296,7 +296,7 @@ class SegmentProgram:
                 leaves=tuple(leaves),
                 apart=apart,
             )
-        return Forwarded(
+        return SegmentOutputs(
             outputs=tuple(leaving(values[edge].detach()) for edge in segment.out_edges),
             results=tuple(
                 leaving(canonical(wanted[vnode, slot][:, -1:] if last else wanted[vnode, slot]))

@@ -16,8 +16,8 @@ from torch import Tensor
 from dcnr.compute import optimizers
 from dcnr.compute.backend import DTYPES, sum_of_squares, view
 from dcnr.compute.philox import initial
-from dcnr.compute.published_weights import Published
-from dcnr.compute.quantization import Change, Rounding, WholeGradients, row_count
+from dcnr.compute.published_weights import PublishedWeights
+from dcnr.compute.quantization import QuantizedDelta, QuantizedGradients, Quantizer, row_count
 from dcnr.compute.state_object import StateObject, TensorLayout, opening, read, read_weights
 from dcnr.compute.weight_gradients import Gradients
 from dcnr.errors import ComputeError
@@ -34,7 +34,7 @@ EARLIER = "earlier."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Rule:
+class _UpdateRule:
     """How one parameter is updated."""
 
     algorithm: str
@@ -57,7 +57,7 @@ class _Rule:
                 return {"momentum_buffer": (spec.wide_dtype, spec.shape)}
 
 
-def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _Rule:
+def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _UpdateRule:
     """A node's own optimizer and weight decay replace the session's. Only parameters with two or more dimensions decay."""
     settings = info.settings
     algorithm, decay, lr_scale = settings["optimizer"], settings["weight_decay"], settings["lr_scale"]
@@ -68,7 +68,7 @@ def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _Rule:
     assert isinstance(lr_scale, float)
     if algorithm == "muon" and not orthogonalised(info.node.type, spec):
         algorithm = "adamw"
-    return _Rule(algorithm=algorithm, weight_decay=decay if len(spec.shape) >= 2 else 0.0, lr_scale=lr_scale)
+    return _UpdateRule(algorithm=algorithm, weight_decay=decay if len(spec.shape) >= 2 else 0.0, lr_scale=lr_scale)
 
 
 def _sgd_momentum(chosen: Optimizer) -> float:
@@ -119,7 +119,7 @@ def is_shared(key: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Applied:
+class UpdateResult:
     """The result of an update. ``metrics``: (name, value) of the network's metrics of these weights.
 
     NaN where a metric has no value: the ratio of an update to weights that were all zero.
@@ -150,22 +150,22 @@ class VNodeState:
         self._uses = network.uses(vnode)
         self._gradients: dict[int, Gradients] = {}
         self._totals: dict[int, dict[str, Tensor]] = {}
-        self._rounding: Rounding | None = None
+        self._quantizer: Quantizer | None = None
         """If gradients and updates are rounded."""
-        self._rounded: dict[int, WholeGradients] = {}
+        self._quantized: dict[int, QuantizedGradients] = {}
         """Those of the totals."""
         self._optimizers: list[torch.optim.Optimizer] = []
         self._objects: list[weakref.ref[StateObject]] = []
         """Those of the current state."""
         self._metrics = tuple(metric for metric in network.metrics.get(vnode, ()) if metric.type != "activation_rms")
-        self.widths = {
+        self.scales = {
             spec.name: tensors[key] for spec in info.parameters if (key := f"optim.{spec.name}.width") in tensors
         }
         """Of the next gradients, if they are rounded."""
-        if self.widths:
-            self._rounding = Rounding(recipe, vnode, self._uses, self.widths)
+        if self.scales:
+            self._quantizer = Quantizer(recipe, vnode, self._uses, self.scales)
         self._delay = recipe.delay
-        self.published: list[Published] = []
+        self.published: list[PublishedWeights] = []
         """The weights that the next step reads. With a delay, also those of the step after it, which are the newest ones."""
         self._publish()
         if not info.trainable or len(tensors) < len(layout(network, recipe, vnode)):
@@ -195,7 +195,7 @@ class VNodeState:
         specs = {f"param.{spec.name}": spec for spec in network.vnodes[vnode].parameters}
         for key, (dtype, shape) in layout(network, recipe, vnode).items():
             if key in specs:
-                tensors[key] = _first(specs[key], network.heads.get(vnode, ()) or (vnode,), recipe.seed)
+                tensors[key] = _initial_parameter(specs[key], network.heads.get(vnode, ()) or (vnode,), recipe.seed)
             elif training:
                 tensors[key] = torch.zeros(shape, dtype=DTYPES[dtype])
         return VNodeState(network, recipe, vnode, _first_state(tensors))
@@ -251,13 +251,13 @@ class VNodeState:
         return self.published[0 if training else -1].weight
 
     def _publish(self) -> None:
-        newest = Published(self.parameters, self.widths, self._rounding)
+        newest = PublishedWeights(self.parameters, self.scales, self._quantizer)
         earlier = {key.removeprefix(EARLIER): each for key, each in self._tensors.items() if key.startswith(EARLIER)}
         self.published = [newest] * (1 + self._delay)
         if earlier:
             weights = {name: earlier[f"param.{name}"] for name in self.parameters}
-            widths = {name: earlier[f"optim.{name}.width"] for name in self.parameters}
-            self.published[0] = Published(weights, widths, self._rounding)
+            scales = {name: earlier[f"optim.{name}.width"] for name in self.parameters}
+            self.published[0] = PublishedWeights(weights, scales, self._quantizer)
 
     def gradients(self, step: int) -> Gradients:
         """Of the next step: backward writes them."""
@@ -270,8 +270,8 @@ class VNodeState:
         if step not in self._totals:
             gradients = self._gradients.pop(step, Gradients())
             total = gradients.total(self._uses)
-            if isinstance(gradients, WholeGradients):
-                self._rounded[step] = gradients
+            if isinstance(gradients, QuantizedGradients):
+                self._quantized[step] = gradients
             self._totals[step] = {name: total[name] for name in self.parameters if name in total}
         return self._totals[step]
 
@@ -296,26 +296,28 @@ class VNodeState:
         finally:
             self._publish()
 
-    def apply(self, changes: Mapping[str, tuple[Change, Tensor]]) -> None:
+    def apply(self, changes: Mapping[str, tuple[QuantizedDelta, Tensor]]) -> None:
         """An update that another process has made: for each parameter its change, and the width of the next gradients."""
         with self._changing():
-            for name, (change, width) in changes.items():
+            for name, (change, scale) in changes.items():
                 parameter = self.parameters[name]
                 wide = parameter.to(self._updated[name].dtype)
                 change.apply(wide)
                 if wide is not parameter:
                     parameter.copy_(wide)
-                self.widths[name].copy_(width)
+                self.scales[name].copy_(scale)
 
     def update(
-        self, *, step: int, learning_rate: float, grad_scale: float, changes: dict[str, Change] | None = None
-    ) -> Applied:
+        self, *, step: int, learning_rate: float, grad_scale: float, changes: dict[str, QuantizedDelta] | None = None
+    ) -> UpdateResult:
         """Apply the optimizer to the summed gradient times ``grad_scale``. ``changes`` gets the rounded changes of the parameters, if
         they are finite."""
         with self._changing():
             return self._update(step, learning_rate, grad_scale, changes)
 
-    def _update(self, step: int, learning_rate: float, grad_scale: float, changes: dict[str, Change] | None) -> Applied:
+    def _update(
+        self, step: int, learning_rate: float, grad_scale: float, changes: dict[str, QuantizedDelta] | None
+    ) -> UpdateResult:
         gradients = self._total(step)
         wanted = {metric.type for metric in self._metrics}
         measured: dict[str, float] = {}
@@ -323,7 +325,7 @@ class VNodeState:
         if "grad_norm" in wanted:
             measured["grad_norm"] = math.sqrt(sum_of_squares(gradients.values()))
         before = {}
-        if "update_ratio" in wanted or self._rounding is not None:
+        if "update_ratio" in wanted or self._quantizer is not None:
             before = {name: parameter.clone() for name, parameter in self.parameters.items()}
         del self._totals[step]
         for name, gradient in gradients.items():
@@ -340,8 +342,8 @@ class VNodeState:
         for name in gradients:
             updated = self._updated[name]
             updated.grad = None
-            if self._rounding is not None:
-                change = self._rounding.publish(
+            if self._quantizer is not None:
+                change = self._quantizer.publish(
                     step, name, before[name].to(updated.dtype), updated, keep=changes is not None
                 )
                 if changes is not None and change is not None:
@@ -350,8 +352,8 @@ class VNodeState:
                 # Round once, to nearest, because the update was computed in float32.
                 self.parameters[name].copy_(updated)
                 updated.data = updated.new_empty((0,) * updated.dim())
-        if self._rounding is not None and step in self._rounded:
-            self._rounding.learn(self._rounded.pop(step))
+        if self._quantizer is not None and step in self._quantized:
+            self._quantizer.update_scales(self._quantized.pop(step))
         if "learning_rate" in wanted:
             measured["learning_rate"] = self._optimizers[0].param_groups[0]["lr"]
         if "weight_norm" in wanted:
@@ -361,7 +363,7 @@ class VNodeState:
             for name, tensor in before.items():
                 tensor.sub_(self.parameters[name])
             measured["update_ratio"] = math.sqrt(sum_of_squares(before.values())) / norm if norm else math.nan
-        return Applied(
+        return UpdateResult(
             # A sum is finite only if every term is; it needs one pass and no memory.
             finite=all(math.isfinite(parameter.sum().item()) for parameter in self.parameters.values()),
             metrics=tuple((metric.name, measured[metric.type]) for metric in self._metrics),
@@ -394,7 +396,7 @@ def _first_state(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
     }
 
 
-def _first(spec: ParameterSpec, heads: Sequence[VNodeId], seed: int) -> Tensor:
+def _initial_parameter(spec: ParameterSpec, heads: Sequence[VNodeId], seed: int) -> Tensor:
     """The initial value of a parameter. An attention that was merged from separate heads has their values, one after another."""
     part = replace(spec, shape=(spec.shape[0] // len(heads), *spec.shape[1:]))
     parts = [initial(part, seed=seed, vnode=head, dtype=DTYPES[spec.dtype]) for head in heads]

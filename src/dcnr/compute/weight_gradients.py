@@ -33,7 +33,7 @@ _CONVOLUTION_GRADIENTS: Final[dict[int, tuple[Callable[..., Tensor], Callable[..
 """Those of the source and of the weight, by the number of the weight's axes."""
 
 
-class ApartFunctional:
+class DeferringFunctional:
     """``torch.nn.functional``, whose products with the weights that :meth:`watch` was given keep their gradient for later.
 
     Created for each forward. Other uses of a watched weight get their gradient from autograd.
@@ -199,7 +199,7 @@ class _Embedding(torch.autograd.Function):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Product:
+class DeferredMatmul:
     microbatch: int
     name: str
     dtype: torch.dtype
@@ -213,7 +213,7 @@ class Gradients:
         self.sums: dict[VNodeId, dict[str, Tensor]] = {}
         """Sums of the gradients from autograd."""
         self._products: dict[VNodeId, dict[str, Tensor]] = {}
-        self._waiting: dict[VNodeId, deque[Product]] = {}
+        self._waiting: dict[VNodeId, deque[DeferredMatmul]] = {}
         """Pending products by using VNode, whose backward passes run in the order of microbatches. No queue is empty."""
 
     def keep(
@@ -224,9 +224,9 @@ class Gradients:
         if total is not None:
             self.sums.setdefault(use, {})[name] = total
         for term in terms:
-            self._wait(use, Product(microbatch=microbatch, name=name, dtype=dtype, term=term))
+            self._wait(use, DeferredMatmul(microbatch=microbatch, name=name, dtype=dtype, term=term))
 
-    def _wait(self, use: VNodeId, product: Product) -> None:
+    def _wait(self, use: VNodeId, product: DeferredMatmul) -> None:
         self._waiting.setdefault(use, deque()).append(product)
 
     def oldest(self) -> int | None:
@@ -244,7 +244,7 @@ class Gradients:
             del self._waiting[use]
         return True
 
-    def _multiply(self, use: VNodeId, product: Product) -> None:
+    def _multiply(self, use: VNodeId, product: DeferredMatmul) -> None:
         sums = self._products.setdefault(use, {})
         sums[product.name] = product.term(sums.get(product.name), product.dtype)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, StoreUnavailable
-from dcnr.flow import Asked, Flow, Flows, Pause
+from dcnr.flow import Asked, Flow, Flows, Sleep
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import (
     Effect,
@@ -208,8 +208,8 @@ class Effects:
 
     # --- time -----------------------------------------------------------------------------------------------
 
-    def pause(self, delay_s: float) -> Pause:
-        return Pause(lambda then: self.after(delay_s, lambda: then(None)))
+    def pause(self, delay_s: float) -> Sleep:
+        return Sleep(lambda then: self.after(delay_s, lambda: then(None)))
 
     def after(self, delay_s: float, then: Callable[[], None]) -> None:
         self._last_id += 1

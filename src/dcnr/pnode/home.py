@@ -12,7 +12,7 @@ from typing import TypeVar
 from dcnr.config import Limits
 from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary
 from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
-from dcnr.pnode.data_parallel.sessions import Contributors
+from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.inference.replicas import Servings
 from dcnr.protocol import messages as m
@@ -26,7 +26,7 @@ class HomeCollector:
     def __init__(
         self,
         hosts: Hosts,
-        contributors: Contributors,
+        contributors: ContributorSessions,
         servings: Servings,
         orchestrators: Callable[[], Collection[PeerId]],
         limits: Limits,

@@ -28,7 +28,7 @@ class Job:
 
 
 @dataclass(slots=True, kw_only=True)
-class State:
+class HostedState:
     """A VNode's state on this PNode. ``updates`` False: it never changes, so it has no version."""
 
     ref: m.StateRef

@@ -9,15 +9,15 @@ from dcnr.config import Limits
 from dcnr.ids import SessionId
 from dcnr.machine import Effect, Emit, Exit, Instant, Send
 from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.links import Links
+from dcnr.pnode.links import LinkManager
 from dcnr.protocol import messages as m
 
 
-class Leaving:
+class Handover:
     """See the module's docstring. ``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
 
     def __init__(
-        self, hosts: Hosts, links: Links, limits: Limits, out: list[Effect], announce: Callable[[], None]
+        self, hosts: Hosts, links: LinkManager, limits: Limits, out: list[Effect], announce: Callable[[], None]
     ) -> None:
         self._hosts = hosts
         self._links = links

@@ -13,7 +13,7 @@ from dcnr.protocol import messages as m
 
 
 @dataclass(slots=True, kw_only=True)
-class Link:
+class LinkState:
     """The state of the link to a peer or, with an empty ``peer``, to a bootstrap address."""
 
     addresses: tuple[str, ...]
@@ -32,7 +32,7 @@ class Link:
     """By which an orchestrator was reached the last time."""
 
 
-class Links:
+class LinkManager:
     """``bootstrap`` are addresses of orchestrators, ``seed`` determines the pauses. Effects are appended to ``out``."""
 
     def __init__(self, *, bootstrap: tuple[str, ...], limits: Limits, seed: int, out: list[Effect]) -> None:
@@ -45,12 +45,12 @@ class Links:
         """Bootstrap addresses that are unreachable, already reported."""
         self.away = ""
         """Why an orchestrator could not be reached the last time."""
-        self._links: dict[PeerId, Link] = {}
+        self._links: dict[PeerId, LinkState] = {}
         self._given = frozenset(bootstrap)
         """Addresses from ``--bootstrap``, which are always tried again. Other orchestrators are tried as long as one names them."""
 
-    def _link(self, addresses: tuple[str, ...], dial_at: Instant | None) -> Link:
-        return Link(addresses=addresses, dial_at=dial_at, pause_s=self._limits.redial_first_s)
+    def _link(self, addresses: tuple[str, ...], dial_at: Instant | None) -> LinkState:
+        return LinkState(addresses=addresses, dial_at=dial_at, pause_s=self._limits.redial_first_s)
 
     def deadline(self, wanted: Collection[PeerId]) -> list[Instant | None]:
         """When something has to be dialled. ``wanted``: the peers that frames wait for."""
@@ -81,7 +81,7 @@ class Links:
         peer = self._bootstrap[address]
         return peer is not None and peer in self._links and self._links[peer].up and self._links[peer].registered
 
-    def _back_off(self, now: Instant, link: Link) -> None:
+    def _back_off(self, now: Instant, link: LinkState) -> None:
         link.dial_at = Instant(now + link.pause_s * (0.5 + 0.5 * self._draws.share()))
         link.pause_s = min(2 * link.pause_s, self._limits.redial_most_s)
 

@@ -49,20 +49,20 @@ from dcnr.membership.identity import sign
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.continuation import Continuation
-from dcnr.pnode.data_parallel.group import Group
-from dcnr.pnode.data_parallel.local_step import Identity
-from dcnr.pnode.data_parallel.sessions import Contributors
-from dcnr.pnode.data_parallel.worker_process import Processes
+from dcnr.pnode.data_parallel.group import MachineGroup
+from dcnr.pnode.data_parallel.local_step import SumSigner
+from dcnr.pnode.data_parallel.sessions import ContributorSessions
+from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.home import HomeCollector
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.inference.replicas import Servings
 from dcnr.pnode.jobs import Ids
-from dcnr.pnode.leaving import Leaving
-from dcnr.pnode.links import Links
+from dcnr.pnode.leaving import Handover
+from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.inputs import answer_to
 from dcnr.pnode.tasks import handles_of
-from dcnr.pnode.worker import Worker
+from dcnr.pnode.worker import ComputeQueue
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
 from dcnr.session.dataset import is_sha256
@@ -114,13 +114,15 @@ class PNodeMachine:
         self.flows = self._flows.everywhere
         """Those that have not ended, for the simulator."""
         ids = self._ids = Ids()
-        self._worker = Worker(ids, limits, self._out)
-        self._links = Links(bootstrap=bootstrap, limits=limits, seed=seed, out=self._out)
+        self._compute_queue = ComputeQueue(ids, limits, self._out)
+        self._links = LinkManager(bootstrap=bootstrap, limits=limits, seed=seed, out=self._out)
         self._fence = Fence(fence, self._out)
         self._community = community
         self._continuation = Continuation(continuation, "" if community is None else community.id, self._out)
         self._authority = Authority(community, self._links.orchestrators)
-        self._processes = Processes(capabilities.threads, Group(capabilities), ids, self._out, self._restarted)
+        self._processes = ModelProcessManager(
+            capabilities.threads, MachineGroup(capabilities), ids, self._out, self._restarted
+        )
         signing = None if presence is None else partial(sign, presence.signer)
         self._hosts = Hosts(
             peer=peer,
@@ -130,14 +132,14 @@ class PNodeMachine:
             out=self._out,
             ids=ids,
             sign=signing,
-            worker=self._worker,
+            worker=self._compute_queue,
             links=self._links,
             fence=self._fence,
             authority=self._authority,
             flows=self._flows,
             processes=self._processes,
         )
-        self._contributors = Contributors(
+        self._contributors = ContributorSessions(
             processes=self._processes,
             ids=ids,
             limits=limits,
@@ -148,11 +150,11 @@ class PNodeMachine:
             forbids=self._authority.forbids,
             identity=None
             if signing is None
-            else Identity(peer=peer, numeric_class=capabilities.contributing_class, sign=signing),
+            else SumSigner(peer=peer, numeric_class=capabilities.contributing_class, sign=signing),
         )
         self._hosts.contributors = self._contributors
         self._processes.users = self._hosts, self._contributors
-        self._leaving = Leaving(self._hosts, self._links, limits, self._out, self._heartbeat)
+        self._handover = Handover(self._hosts, self._links, limits, self._out, self._heartbeat)
         self._servings = Servings(peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted)
         self._home = HomeCollector(
             self._hosts, self._contributors, self._servings, self._links.orchestrators, limits, self._out
@@ -177,7 +179,7 @@ class PNodeMachine:
     def handle(self, now: Instant, event: Event) -> list[Effect]:
         gap_s = now - (now if self._handled_at is None else self._handled_at)
         if gap_s > 2 * self.limits.heartbeat_interval_s:
-            self._worker.skip(gap_s)
+            self._compute_queue.skip(gap_s)
             self._hosts.skip(gap_s)
             self._servings.skip(gap_s)
         self._now = self._handled_at = self._hosts.now = self._contributors.now = now
@@ -195,7 +197,7 @@ class PNodeMachine:
             case Computed() | ComputeFailed():
                 self._returned(event)
             case WorkerActive():
-                self._worker.active(now)
+                self._compute_queue.active(now)
             case HomeScanned():
                 self._home.scanned(now, event)
             case Persisted(key=key):
@@ -216,24 +218,24 @@ class PNodeMachine:
             case GroupChanged(members=members):
                 self._processes.regroup(members)
             case Pause(on=on):
-                self._leaving.pause(now, on)
+                self._handover.pause(now, on)
             case Shutdown(reason=reason):
-                self._leaving.depart(now, reason)
+                self._handover.depart(now, reason)
             case _:
                 raise AssertionError(f"a PNode does not handle {type(event).__name__}")
         self._time_passed()
-        if self._gossip is not None and not self._leaving.ended:
+        if self._gossip is not None and not self._handover.ended:
             self._gossip.time_passed(now)
-        self._worker.dispatch(now, self._hosts.values())
+        self._compute_queue.dispatch(now, self._hosts.values())
         out, self._out[:] = list(self._out), []
         return out
 
     def deadline(self) -> Instant | None:
         times = [self._heartbeat_at, self._repeat_at, self._frames_at, *self._hosts.expiry.values()]
-        times += self._leaving.deadline()
+        times += self._handover.deadline()
         times += self._servings.deadline()
         times += self._contributors.deadline()
-        times += self._links.deadline(self._wanted())
+        times += self._links.deadline(self._peers_to_dial())
         if self._gossip is not None:
             times.append(self._gossip.deadline())
         return min((time for time in times if time is not None), default=None)
@@ -258,9 +260,9 @@ class PNodeMachine:
         return Activity(
             orchestrators=self._links.linked_addresses(),
             away=self._links.away,
-            paused=self._leaving.paused,
-            drained=self._leaving.drained,
-            departing=bool(self._leaving.reason),
+            paused=self._handover.paused,
+            drained=self._handover.drained,
+            departing=bool(self._handover.reason),
             hosted=hosted,
             servings=self._servings.activity(),
             contributes={
@@ -287,20 +289,20 @@ class PNodeMachine:
 
     def _time_passed(self) -> None:
         now = self._now
-        if self._leaving.ended:
+        if self._handover.ended:
             return
-        if (session := self._worker.hanging(now)) is not None:
+        if (session := self._compute_queue.hanging(now)) is not None:
             reason = f"the compute thread hung: a task of session {session[:12]} never returned"
-            self.hung = "" if self._leaving.reason else reason
+            self.hung = "" if self._handover.reason else reason
             if self.hung:
                 self._restarted(session, reason)
-            self._leaving.end(reason, code=1)
-        self._leaving.time_passed(now)
-        if self._leaving.ended:
+            self._handover.end(reason, code=1)
+        self._handover.time_passed(now)
+        if self._handover.ended:
             return
-        self._servings.time_passed(now, self._leaving.away)
-        self._contributors.time_passed(now, self._leaving.away)
-        self._links.dial(now, self._wanted())
+        self._servings.time_passed(now, self._handover.away)
+        self._contributors.time_passed(now, self._handover.away)
+        self._links.dial(now, self._peers_to_dial())
         self._home.time_passed(now)
         if self._heartbeat_at is None or self._heartbeat_at <= now:
             self._heartbeat_at = Instant(now + self.limits.heartbeat_interval_s)
@@ -315,13 +317,13 @@ class PNodeMachine:
         self._frames_at = min(soonest) if soonest else None
         self._hosts.expire()
 
-    def _wanted(self) -> set[PeerId]:
+    def _peers_to_dial(self) -> set[PeerId]:
         """Open links to peers that a frame waits for. Orchestrators are reached at their bootstrap addresses."""
         return {peer for h in self._hosts.values() for peer in h.outbox.waits_for()} | self._servings.neighbours()
 
     def _heartbeat(self, *, complete: bool = False) -> None:
         self._heartbeats += 1
-        age_s, usual_s = self._worker.oldest(self._now)
+        age_s, usual_s = self._compute_queue.oldest(self._now)
         if self._servings.compute:
             usual_s *= self.limits.serving_slowdown
         missed = self._links.missed(self._now)
@@ -344,12 +346,12 @@ class PNodeMachine:
                 ),
                 *self._contributors.progress(),
             ),
-            leaving=self._leaving.hands_over,
+            leaving=self._handover.hands_over,
             unreachable=missed,
             reasons=tuple(map(self._links.reason, missed)),
-            stopped=self._leaving.stopped,
+            stopped=self._handover.stopped,
             servings=self._servings.states(),
-            paused=self._leaving.paused,
+            paused=self._handover.paused,
             continuation=self._continuation.statement if complete or self._heartbeats % _COMPLETE_EVERY == 0 else (),
             restart=self._restart if self._now - self._restart_at < self.limits.red_most_s else (),
             inventory=self._home.take_inventory(),
@@ -378,7 +380,7 @@ class PNodeMachine:
         if self._processes.owns(event.task):
             self._processes.returned(event)
             return
-        running = self._worker.finished(self._now, event.task)
+        running = self._compute_queue.finished(self._now, event.task)
         host, job = running.host, running.job
         if host.dropped:
             if isinstance(event, Computed) and (handles := handles_of(event.result)):
@@ -424,7 +426,7 @@ class PNodeMachine:
                 self._flows.start(hosts.withdraw(peer, message))
             case m.Contribute():
                 hosts.end_if_replaced(message)
-                self._contributors.take(message, self._leaving.away)
+                self._contributors.take(message, self._handover.away)
             case m.Work():
                 self._contributors.work(message)
             case m.Exchange():
@@ -450,7 +452,7 @@ class PNodeMachine:
                 if peer in self._links.orchestrators():
                     self._home.unneeded(peer, message)
             case m.CommunityNews():
-                self._hear(peer, message)
+                self._community_changed(peer, message)
             case m.NewAddresses():
                 if peer in self._links.orchestrators():
                     self._links.moved(message)
@@ -480,7 +482,7 @@ class PNodeMachine:
                 hosts.guard(peer, message)
             case m.ServeModel():
                 if peer in self._links.orchestrators():
-                    self._servings.serve(self._now, peer, message, self._leaving.away)
+                    self._servings.serve(self._now, peer, message, self._handover.away)
             case m.PartData():
                 self._out.append(PassPart(peer=peer, message=message))
             case m.EndServing(serving=serving):
@@ -490,10 +492,10 @@ class PNodeMachine:
                     self._out.append(DrawAgain(peer=peer, receipt=receipt))
             case m.Drain(on=on):
                 if peer in self._links.orchestrators():
-                    self._leaving.drain(on)
+                    self._handover.drain(on)
             case m.MoveRefused(session=session):
                 if (found := hosts.get(session)) is not None and found.owner == peer:
-                    self._leaving.move_refused(session)
+                    self._handover.move_refused(session)
             case m.HomeCopied():
                 data = {
                     "host": message.hostname,
@@ -514,7 +516,7 @@ class PNodeMachine:
                 unknown = {"peer": peer, "message": type(message).__name__}
                 self._out.append(Emit(kind="unexpected_message", data=unknown))
 
-    def _hear(self, peer: PeerId, news: m.CommunityNews) -> None:
+    def _community_changed(self, peer: PeerId, news: m.CommunityNews) -> None:
         """The charter or the exclusions may have changed."""
         community = self._community
         if community is None:

@@ -16,7 +16,7 @@ _SESSIONS_KEPT = 64
 
 
 @dataclass(slots=True, kw_only=True)
-class Running:
+class RunningJob:
     host: Host
     job: Job
     since: Instant
@@ -27,14 +27,14 @@ class Running:
         return now - self.since - self.excused_s
 
 
-class Worker:
+class ComputeQueue:
     """See the module's docstring. Effects are appended to ``out``."""
 
     def __init__(self, ids: Ids, limits: Limits, out: list[Effect]) -> None:
         self._ids = ids
         self._limits = limits
         self._out = out
-        self._running: dict[int, Running] = {}
+        self._running: dict[int, RunningJob] = {}
         self._turn = 0
         self._usual_s: dict[SessionId, dict[int, float]] = {}
         """Duration of the slowest finished task of each rank of a session, to recognise tasks that hang."""
@@ -51,10 +51,10 @@ class Worker:
             job = host.next_job()
             assert job is not None
             task = self._ids.next()
-            self._running[task] = Running(host=host, job=job, since=now)
+            self._running[task] = RunningJob(host=host, job=job, since=now)
             self._out.append(Compute(task=task, worker=0, what=job.build()))
 
-    def finished(self, now: Instant, task: int) -> Running:
+    def finished(self, now: Instant, task: int) -> RunningJob:
         """A task has returned."""
         running = self._running.pop(task)
         usual = self._usual_s[running.host.session] = self._usual_s.pop(running.host.session, {})
@@ -87,7 +87,7 @@ class Worker:
         oldest = next(iter(self._running.values()), None)
         return (0.0, 0.0) if oldest is None else (oldest.age_s(now), self._usual(oldest))
 
-    def _usual(self, running: Running) -> float:
+    def _usual(self, running: RunningJob) -> float:
         return self._usual_s.get(running.host.session, {}).get(running.job.rank, 0.0)
 
     def hanging(self, now: Instant) -> SessionId | None:

@@ -89,12 +89,12 @@ def run_member(
     with process_in(home, quiet=True):
         own = measure_capabilities(1, memory_bytes, portable)  # Each microbatch has one thread.
         own = replace(own, threads=threads, gflops=threads * own.gflops)
-        from dcnr.compute.data_parallel.remote_partition import LentPart
+        from dcnr.compute.data_parallel.remote_partition import PartitionServer
         from dcnr.model.memory import mb
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
         from dcnr.transport.grpc.group import Secret, lend
 
-        shown, part, waits = Secret(secret), LentPart(tell), False
+        shown, part, waits = Secret(secret), PartitionServer(tell), False
 
         def method_of(parcel: Parcel) -> str:
             if (method := str(json.loads(parcel[0])[1])) == "open":

@@ -136,7 +136,7 @@ class Rerun:
                     self._table.release(handle)
             case Send(message=m.StepSummaries(step=step)):
                 scale = self._account.grad_scale
-                host.updates.close(
+                host.optimizer_step.close(
                     m.StepClose(
                         session=host.session, epoch=Epoch(0), instance=host.instance, step=step, grad_scale=scale
                     )

@@ -46,7 +46,7 @@ def encode(numbers: Array) -> Iterator[bytes]:
             yield frame
 
 
-class Decoder:
+class EntropyDecoder:
     """Reads arrays from their codes, one after another. Whatever the bytes are, it needs no more memory than the arrays and one block.
 
     Its methods raise ``ValueError``.

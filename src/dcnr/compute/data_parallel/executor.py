@@ -23,9 +23,9 @@ from typing import Any, Final, TypeVar, cast
 from torch import Tensor
 
 from dcnr.compute import environment
-from dcnr.compute.data_parallel.objects import Exchanged, expect_new, label_of, put
-from dcnr.compute.data_parallel.partition import Part
-from dcnr.compute.data_parallel.remote_partition import RemotePart, whole_model
+from dcnr.compute.data_parallel.objects import ShardIO, expect_new, label_of, put
+from dcnr.compute.data_parallel.partition import ModelPartition
+from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_model
 from dcnr.compute.data_parallel.shards import labels
 from dcnr.compute.data_parallel.whole_model import HERE, Outputs
 from dcnr.errors import ComputeError
@@ -41,7 +41,7 @@ Connect = Callable[[str], MemberCalls]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Step:
+class _StepAccounting:
     """What is known of the gradient of a step that is not done."""
 
     running: int = 0
@@ -70,7 +70,7 @@ class ModelExecutor:
 
     def __init__(self, table: TensorTable, objects: Objects, connect: Connect | None = None) -> None:
         self._table, self._objects, self._connect = table, objects, connect
-        self._model: _Model | None = None
+        self._model: _OpenModel | None = None
 
     def execute(self, task: Any) -> Any:
         """The result that belongs to the task's type."""
@@ -86,7 +86,7 @@ class ModelExecutor:
             return t.Closed()
         if isinstance(task, t.Open):
             begun = time.perf_counter()
-            self._model = _Model(task, self._objects, self._connect)
+            self._model = _OpenModel(task, self._objects, self._connect)
             environment.return_freed_memory()
             version = self._model.version()
             earlier = self._model.version(self._model.delay) if self._model.delay else version
@@ -99,31 +99,31 @@ class ModelExecutor:
         return self._model.execute(task)
 
 
-class _Model:
+class _OpenModel:
     """The model of one session, after a step."""
 
     def __init__(self, task: t.Open, objects: Objects, connect: Connect | None) -> None:
         self.whole = whole_model(task)
         self._session, self._objects, self._recipe = task.session, objects, self.whole.recipe
-        self._parts: dict[str, Part] = {}
-        self._members: dict[str, RemotePart] = {}
+        self._partitions: dict[str, ModelPartition] = {}
+        self._remotes: dict[str, RemotePartition] = {}
         for share in task.shares or [t.Share(address=HERE, vnodes=(), threads=sys.maxsize)]:
             if share.address == HERE:
-                self._parts[HERE] = Part(self.whole, HERE, updates=task.updates, threads=share.threads)
+                self._partitions[HERE] = ModelPartition(self.whole, HERE, updates=task.updates, threads=share.threads)
             else:
                 assert connect is not None
-                self._members[share.address] = RemotePart(connect(share.address))
-                self._parts[share.address] = cast(Part, self._members[share.address])
-        self._exchanged = Exchanged(task.session, objects, self.whole, self._parts)
+                self._remotes[share.address] = RemotePartition(connect(share.address))
+                self._partitions[share.address] = cast(ModelPartition, self._remotes[share.address])
+        self._shard_io = ShardIO(task.session, objects, self.whole, self._partitions)
         self._updates = task.updates
         self._step = task.step
         self.delay = self._recipe.delay
-        self._changes = threading.Condition()
+        self._condition = threading.Condition()
         """Of ``running`` and ``over`` of the steps."""
         self._broken = False
         """The weights have been given up."""
         self._runs = itertools.count()
-        self._steps: dict[int, _Step] = {}
+        self._steps: dict[int, _StepAccounting] = {}
         """Those for which the weights are here."""
         try:
             self._load(task)
@@ -132,54 +132,54 @@ class _Model:
             raise
 
     def _load(self, task: t.Open) -> None:
-        for address, member in self._members.items():
-            member.open(task, address)
+        for address, remote in self._remotes.items():
+            remote.open(task, address)
         if task.weights:
             self._each(lambda part: part.allocate())
-            self._exchanged.read_weights(task.step, task.weights)
+            self._shard_io.read_weights(task.step, task.weights)
         else:
             given = {vnode: sha256 for vnode, sha256 in task.states if sha256}
             for vnode in self.whole.holders:
                 source = self._objects.read(self._session, given[vnode]) if vnode in given else None
-                self._part(vnode).load(vnode, source, task.begin)
+                self._partition(vnode).load(vnode, source, task.begin)
         for ahead in range(1 + self.delay):
             self._begin(ahead)
 
     def _begin(self, ahead: int) -> None:
         step = self._step + 1 + ahead
         self._each(lambda part: part.begin(step, ahead))
-        self._steps[step] = _Step()
+        self._steps[step] = _StepAccounting()
 
-    def _part(self, vnode: VNodeId) -> Part:
-        return self._parts[self.whole.hosts[vnode]]
+    def _partition(self, vnode: VNodeId) -> ModelPartition:
+        return self._partitions[self.whole.hosts[vnode]]
 
-    def _each(self, call: Callable[[Part], _T]) -> list[_T]:
+    def _each(self, call: Callable[[ModelPartition], _T]) -> list[_T]:
         """Call all parts at the same time."""
-        if len(self._parts) == 1:
-            return [call(part) for part in self._parts.values()]
-        with ThreadPoolExecutor(len(self._parts)) as pool:
-            return list(pool.map(call, self._parts.values()))
+        if len(self._partitions) == 1:
+            return [call(part) for part in self._partitions.values()]
+        with ThreadPoolExecutor(len(self._partitions)) as pool:
+            return list(pool.map(call, self._partitions.values()))
 
-    def _merged(self, call: Callable[[Part], Mapping[VNodeId, _T]]) -> dict[VNodeId, _T]:
+    def _merged(self, call: Callable[[ModelPartition], Mapping[VNodeId, _T]]) -> dict[VNodeId, _T]:
         return {vnode: value for found in self._each(call) for vnode, value in found.items()}
 
     # --- microbatches ------------------------------------------------------------------------------------------
 
     def compute(self, task: t.Microbatch, columns: list[Tensor]) -> t.MicrobatchDone:
         begun = time.perf_counter()
-        with self._changes:
-            now = self._steps.get(task.step)
-            if now is None or now.over or self._broken:
+        with self._condition:
+            accounting = self._steps.get(task.step)
+            if accounting is None or accounting.over or self._broken:
                 raise ComputeError(f"the weights are not those for step {task.step}")
-            now.running += 1
+            accounting.running += 1
             run, finite = next(self._runs), True
 
         def forward(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
-            return self._parts[segment.host].forward(task.step, run, task.microbatch, segment.index, inputs, valid)
+            return self._partitions[segment.host].forward(task.step, run, task.microbatch, segment.index, inputs, valid)
 
         def backward(segment: Segment, grads: Sequence[Tensor]) -> Sequence[Tensor]:
             nonlocal finite
-            found, good = self._parts[segment.host].backward(task.step, run, task.microbatch, segment.index, grads)
+            found, good = self._partitions[segment.host].backward(task.step, run, task.microbatch, segment.index, grads)
             finite &= good
             return found
 
@@ -187,25 +187,27 @@ class _Model:
             named = dict(zip(self.whole.columns, columns, strict=True))
             passed = self.whole.forward_by(forward, named, task.valid_targets)
             self.whole.backward_by(backward)
-            if now.waiting.setdefault(task.microbatch, (run, finite))[0] != run:  # Another run has the same bits.
+            if (
+                accounting.waiting.setdefault(task.microbatch, (run, finite))[0] != run
+            ):  # Another run has the same bits.
                 self._each(lambda part: part.drop(task.step, [run], False))
         finally:
-            with self._changes:
-                now.running -= 1
-                self._changes.notify_all()
+            with self._condition:
+                accounting.running -= 1
+                self._condition.notify_all()
         seconds = time.perf_counter() - begun
         return t.MicrobatchDone(losses=passed.losses, squares=passed.squares, finite=finite, seconds=seconds)
 
     def _end(self, step: int) -> None:
         """Wait until its microbatches have stopped."""
-        now = self._steps[step]
-        with self._changes:
-            now.over = True
-        for part in self._parts.values() if now.running else ():
+        accounting = self._steps[step]
+        with self._condition:
+            accounting.over = True
+        for part in self._partitions.values() if accounting.running else ():
             with suppress(ComputeError):  # Then its microbatches fail, too.
                 part.stop(step)
-        with self._changes:
-            self._changes.wait_for(lambda: now.running == 0)
+        with self._condition:
+            self._condition.wait_for(lambda: accounting.running == 0)
 
     def _advance(self) -> None:
         """The parts have the weights after the next step."""
@@ -216,14 +218,14 @@ class _Model:
     def end(self) -> None:
         for step in self._steps:
             self._end(step)
-        for member in self._members.values():
-            member.close()
+        for remote in self._remotes.values():
+            remote.close()
 
     # --- sums --------------------------------------------------------------------------------------------------
 
     def execute(self, task: Any) -> Any:
         if isinstance(task, t.AddSlices):  # It does not depend on the weights.
-            return self._exchanged.add_slices(task)
+            return self._shard_io.reduce_shards(task)
         if self._broken:
             raise ComputeError("an update or a sum has failed: open the session again")
         match task:
@@ -247,18 +249,18 @@ class _Model:
             case t.WriteStates(vnodes=vnodes):
                 return t.StatesWritten(states=tuple(map(self._write_state, vnodes)))
             case t.WriteWeights(slices=slices):
-                return self._exchanged.write_weights(labels("weights", self._step, slices))
+                return self._shard_io.write_weights(labels("weights", self._step, slices))
             case _:
                 raise AssertionError(f"not a task for a model: {task!r}")
 
-    def _expect(self, step: int, *, next: bool = False) -> _Step:
+    def _expect(self, step: int, *, next: bool = False) -> _StepAccounting:
         """``next``: no step before it may be open."""
         if step not in self._steps or (next and step != self._step + 1):
             raise ComputeError(f"the weights are those after step {self._step}, not for step {step}")
         return self._steps[step]
 
     @contextmanager
-    def _completely(self) -> Iterator[None]:
+    def _all_or_broken(self) -> Iterator[None]:
         """Change a sum or the weights. If that fails, for example without memory, a part is changed, and they are of no use."""
         try:
             yield
@@ -267,62 +269,66 @@ class _Model:
             raise
 
     def _credit(self, task: t.Credit) -> t.Credited:
-        now, runs, missing = self._expect(task.step), [], []
+        accounting, runs, missing = self._expect(task.step), [], []
         for microbatch in task.microbatches:
-            if any(microbatch in found for found in (now.summed, *now.written)):
+            if any(microbatch in found for found in (accounting.summed, *accounting.written)):
                 continue
-            if microbatch in now.waiting:
-                run, now.summed[microbatch] = now.waiting.pop(microbatch)
+            if microbatch in accounting.waiting:
+                run, accounting.summed[microbatch] = accounting.waiting.pop(microbatch)
                 runs.append(run)
             else:
                 missing.append(microbatch)
         if runs:
-            with self._completely():
+            with self._all_or_broken():
                 self._each(lambda part: part.credit(task.step, runs))
         self._drop(task.step, task.dropped, summed=False)
         return t.Credited(missing=tuple(missing))
 
     def _forget(self, task: t.Forget) -> t.Credited:
-        now = self._expect(task.step)
-        now.written = [found for found in now.written if found.isdisjoint(task.microbatches)]
-        self._drop(task.step, task.microbatches, summed=not now.summed.keys().isdisjoint(task.microbatches))
+        accounting = self._expect(task.step)
+        accounting.written = [found for found in accounting.written if found.isdisjoint(task.microbatches)]
+        self._drop(task.step, task.microbatches, summed=not accounting.summed.keys().isdisjoint(task.microbatches))
         return t.Credited(missing=())
 
     def _drop(self, step: int, microbatches: Iterable[int], *, summed: bool) -> None:
         """Forget those of them that wait. ``summed``: also the sum."""
-        now = self._steps[step]
-        runs = [now.waiting.pop(microbatch)[0] for microbatch in microbatches if microbatch in now.waiting]
+        accounting = self._steps[step]
+        runs = [
+            accounting.waiting.pop(microbatch)[0] for microbatch in microbatches if microbatch in accounting.waiting
+        ]
         if summed:
-            now.summed = {}
+            accounting.summed = {}
         if runs or summed:
-            with self._completely():
+            with self._all_or_broken():
                 self._each(lambda part: part.drop(step, runs, summed))
 
     def _write_sum(self, task: t.WriteSum) -> t.Sliced:
-        now = self._expect(task.step)
-        if not now.summed:
+        accounting = self._expect(task.step)
+        if not accounting.summed:
             return _NOTHING
-        written = self._exchanged.write_sum(task, tuple(sorted(now.summed)), finite=all(now.summed.values()))
-        now.written.append(frozenset(now.summed))
+        written = self._shard_io.write_sum(
+            task, tuple(sorted(accounting.summed)), finite=all(accounting.summed.values())
+        )
+        accounting.written.append(frozenset(accounting.summed))
         self._drop(task.step, (), summed=True)
         return written
 
     def _add_sum(self, task: t.AddSum) -> t.Gathered:
-        now, label = self._expect(task.step, next=True), label_of(task, task.microbatches)
+        accounting, label = self._expect(task.step, next=True), label_of(task, task.microbatches)
         if not self._updates:
             raise ComputeError("this PNode does not update the model")
-        gathered = now.gathered or [set() for _ in range(task.slices)]
+        gathered = accounting.gathered or [set() for _ in range(task.slices)]
         if len(gathered) != task.slices:
             raise ComputeError(f"found a sum in {task.slices} slices, expected {len(gathered)} as in those before")
-        if task not in now.added:
+        if task not in accounting.added:
             expect_new(task.microbatches, gathered[task.slice])
-            *found, finite = self._exchanged.read_sum(label, task.sha256)
-            with self._completely():
-                self._exchanged.add_sum(label, found)
-            now.finite &= bool(finite[0])
+            *found, finite = self._shard_io.read_sum(label, task.sha256)
+            with self._all_or_broken():
+                self._shard_io.add_sum(label, found)
+            accounting.finite &= bool(finite[0])
             gathered[task.slice].update(task.microbatches)
-            now.gathered = gathered
-            now.added.add(task)
+            accounting.gathered = gathered
+            accounting.added.add(task)
         return t.Gathered(microbatches=len(gathered[task.slice]))
 
     # --- updates -----------------------------------------------------------------------------------------------
@@ -330,20 +336,22 @@ class _Model:
     def _update(self, task: t.UpdateModel) -> t.ModelUpdated:
         """With a delay, microbatches of the next step go on."""
         begun, step = time.perf_counter(), task.step
-        slices, now = labels("update", step, task.slices), self._expect(step, next=True)
-        for index, gathered in enumerate(now.gathered or [set()]):
+        slices, accounting = labels("update", step, task.slices), self._expect(step, next=True)
+        for index, gathered in enumerate(accounting.gathered or [set()]):
             if wrong := gathered ^ set(range(self._recipe.microbatches)):
                 how = "have the unknown" if min(wrong) in gathered else "lack"
                 raise ComputeError(f"the sums {how} microbatch {min(wrong)} in slice {index}")
         self._end(step)
-        with self._completely():
-            squares = self._merged(lambda part: part.squares(step, now.finite))
-            stepped = self.whole.update_by(lambda scales: self._merged(lambda part: part.update(step, scales)), squares)
+        with self._all_or_broken():
+            squares = self._merged(lambda part: part.squares(step, accounting.finite))
+            stepped = self.whole.update_by(
+                lambda clip_factors: self._merged(lambda part: part.update(step, clip_factors)), squares
+            )
             if stepped.not_finite:
                 self._broken = True  # Nobody can go on from these weights.
                 update, version = _NOTHING, ""
             else:
-                update = self._exchanged.write_update(slices)
+                update = self._shard_io.write_update(slices)
                 self._advance()
                 version = self.version()
         return t.ModelUpdated(
@@ -360,9 +368,9 @@ class _Model:
         self._expect(task.step, next=True)
         if self._updates:
             raise ComputeError("this PNode updates the model itself")
-        self._exchanged.read_update(task.step, task.slices)
+        self._shard_io.read_update(task.step, task.slices)
         self._end(task.step)
-        with self._completely():
+        with self._all_or_broken():
             self._each(lambda part: part.apply(task.step))
             self._advance()
         return t.Applied(seconds=time.perf_counter() - begun)
@@ -376,5 +384,5 @@ class _Model:
         return hashlib.sha256("".join(lines).encode()).hexdigest()
 
     def _write_state(self, vnode: VNodeId) -> tuple[VNodeId, Sha256, int]:
-        state = self._part(vnode).state(vnode)
+        state = self._partition(vnode).state(vnode)
         return vnode, put(self._objects, self._session, state), len(state)

@@ -20,8 +20,8 @@ import torch
 from dcnr.compute.backend import DTYPES
 from dcnr.compute.data_parallel import shards
 from dcnr.compute.data_parallel.entropy_coding import Array
-from dcnr.compute.data_parallel.partition import Part
-from dcnr.compute.data_parallel.shards import Form, Label, Spread, joined, labels
+from dcnr.compute.data_parallel.partition import ModelPartition
+from dcnr.compute.data_parallel.shards import BufferSpec, PartitionedBuffer, ShardLabel, joined, labels
 from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.quantization import row_count, smallest
 from dcnr.compute.state import is_shared, layout
@@ -31,16 +31,18 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Content, Objects
 
 
-class Exchanged:
+class ShardIO:
     """Of one session. Every method may raise :class:`ComputeError`."""
 
-    def __init__(self, session: SessionId, objects: Objects, whole: WholeModel, parts: Mapping[str, Part]) -> None:
+    def __init__(
+        self, session: SessionId, objects: Objects, whole: WholeModel, parts: Mapping[str, ModelPartition]
+    ) -> None:
         """``parts``: by the hosts of ``whole``."""
         self._session, self._objects = t.shared(session), objects
         network = whole.network
         specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
-        values = Spread((part, spec.elements) for part, spec in specs)
-        rows = Spread((part, row_count(spec.shape)) for part, spec in specs)
+        values = PartitionedBuffer((part, spec.elements) for part, spec in specs)
+        rows = PartitionedBuffer((part, row_count(spec.shape)) for part, spec in specs)
         self._sum, self._update = (values, rows), (values, rows, rows)
         shared = [
             (DTYPES[dtype].itemsize, parts[whole.hosts[vnode]], math.prod(shape))
@@ -49,7 +51,7 @@ class Exchanged:
             if is_shared(key)
         ]
         self._weights = {
-            size: Spread((part, count) for its, part, count in shared if its == size)
+            size: PartitionedBuffer((part, count) for its, part, count in shared if its == size)
             for size in sorted({size for size, _, _ in shared})
         }
 
@@ -69,19 +71,19 @@ class Exchanged:
                 digests.append(shards.digest(label, [each.astype(dtype, copy=False) for each, (_, dtype) in typed]))
         return t.Sliced(slices=tuple(written), microbatches=microbatches, digests=tuple(digests))
 
-    def read_sum(self, label: Label, sha256: Sha256) -> list[Array]:
+    def read_sum(self, label: ShardLabel, sha256: Sha256) -> list[Array]:
         return self._read(label, sha256, self._forms(label))
 
-    def _forms(self, label: Label) -> tuple[Form, ...]:
+    def _forms(self, label: ShardLabel) -> tuple[BufferSpec, ...]:
         return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.slices, "uint8")
 
-    def add_sum(self, label: Label, found: Sequence[Array]) -> None:
+    def add_sum(self, label: ShardLabel, found: Sequence[Array]) -> None:
         """Add the numbers and the squares of a slice to the gradients of the states."""
         for series, spread in enumerate(self._sum):
             for part, first, values in spread.pieces(label, found[series]):
                 part.add_sum(label.step, series, first, values)
 
-    def add_slices(self, task: t.AddSlices) -> t.Written | t.Unusable:
+    def reduce_shards(self, task: t.AddSlices) -> t.Written | t.Unusable:
         if not task.parts:
             raise ComputeError("there are no slices to add")
         covered: set[int] = set()
@@ -107,8 +109,8 @@ class Exchanged:
 
     # --- updates and weights -----------------------------------------------------------------------------------
 
-    def write_update(self, slices: Sequence[Label]) -> t.Sliced:
-        def read(label: Label, series: int, spread: Spread[Part]) -> Array:
+    def write_update(self, slices: Sequence[ShardLabel]) -> t.Sliced:
+        def read(label: ShardLabel, series: int, spread: PartitionedBuffer[ModelPartition]) -> Array:
             return joined([part.read_update(series, first, end) for part, first, end in spread.ranges(label)])
 
         series = list(enumerate(self._update))
@@ -124,8 +126,8 @@ class Exchanged:
                 for part, first, values in spread.pieces(label, found[series]):
                     part.put_update(series, first, values)
 
-    def write_weights(self, slices: Sequence[Label]) -> t.Sliced:
-        def read(label: Label, size: int, spread: Spread[Part]) -> Array:
+    def write_weights(self, slices: Sequence[ShardLabel]) -> t.Sliced:
+        def read(label: ShardLabel, size: int, spread: PartitionedBuffer[ModelPartition]) -> Array:
             return joined([part.read_weights(size, first, end) for part, first, end in spread.ranges(label)])
 
         series = self._weights.items()
@@ -140,11 +142,11 @@ class Exchanged:
 
     # --- objects -----------------------------------------------------------------------------------------------
 
-    def _write(self, label: Label, found: Sequence[Array]) -> t.Written:
+    def _write(self, label: ShardLabel, found: Sequence[Array]) -> t.Written:
         data = shards.to_bytes(label, found)
         return t.Written(sha256=put(self._objects, self._session, data), size_bytes=len(data))
 
-    def _read(self, label: Label, sha256: Sha256, forms: Sequence[Form]) -> list[Array]:
+    def _read(self, label: ShardLabel, sha256: Sha256, forms: Sequence[BufferSpec]) -> list[Array]:
         try:
             return shards.from_bytes(label, self._objects.read(self._session, sha256), forms)
         except ValueError as error:
@@ -159,12 +161,12 @@ def put(objects: Objects, session: SessionId, data: Content) -> Sha256:
         raise ComputeError(f"the home cannot be written: {error}") from error
 
 
-def _labelled(kind: shards.Kind, step: int, slices: Sequence[Sha256]) -> list[tuple[Label, Sha256]]:
+def _labelled(kind: shards.ShardKind, step: int, slices: Sequence[Sha256]) -> list[tuple[ShardLabel, Sha256]]:
     return list(zip(labels(kind, step, len(slices)), slices, strict=True))
 
 
-def label_of(task: t.AddSum | t.AddSlices, microbatches: t.Microbatches) -> Label:
-    return Label(kind="sum", step=task.step, slice=task.slice, slices=task.slices, microbatches=microbatches)
+def label_of(task: t.AddSum | t.AddSlices, microbatches: t.Microbatches) -> ShardLabel:
+    return ShardLabel(kind="sum", step=task.step, slice=task.slice, slices=task.slices, microbatches=microbatches)
 
 
 def expect_new(microbatches: t.Microbatches, covered: set[int]) -> None:

@@ -18,24 +18,24 @@ from torch import Tensor
 
 from dcnr.compute.backend import DTYPES, view
 from dcnr.compute.data_parallel.entropy_coding import Array
-from dcnr.compute.data_parallel.shards import Series
+from dcnr.compute.data_parallel.shards import FlatBuffer
 from dcnr.compute.data_parallel.whole_model import Changes, Outcome, Outputs, WholeModel
-from dcnr.compute.published_weights import Published
-from dcnr.compute.quantization import Change, WholeGradients, row_count
+from dcnr.compute.published_weights import PublishedWeights
+from dcnr.compute.quantization import QuantizedDelta, QuantizedGradients, row_count
 from dcnr.compute.segment_program import Saved
 from dcnr.compute.state import VNodeState, is_shared, layout
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.runtime.ports import Content
 
-_Sums = dict[VNodeId, WholeGradients]
+_Sums = dict[VNodeId, QuantizedGradients]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Step:
+class _StepTensors:
     """A *run* is one computation of a microbatch. The same microbatch may have several."""
 
-    weights: dict[VNodeId, Published]
+    weights: dict[VNodeId, PublishedWeights]
     over: bool = False
     graphs: dict[tuple[int, int], Saved] = field(default_factory=dict)
     """By run and segment, between forward and backward."""
@@ -56,7 +56,7 @@ class _Step:
         return weight
 
 
-class Part:
+class ModelPartition:
     """Any thread may call :meth:`forward`, :meth:`backward`, :meth:`drop` and :meth:`stop`; the others are called one after another."""
 
     def __init__(self, whole: WholeModel, host: str, *, updates: bool, threads: int) -> None:
@@ -69,7 +69,7 @@ class Part:
         """The segment whose backward completes the gradients."""
         self._threads = threading.Semaphore(threads)
         self._states: dict[VNodeId, VNodeState] = {}
-        self._steps: dict[int, _Step] = {}
+        self._steps: dict[int, _StepTensors] = {}
         self._changes: Changes = {}
         self._arrived: dict[int, list[Array]] = {}
         """By series, the update that another process has made."""
@@ -103,7 +103,7 @@ class Part:
         found = {}
         for vnode, state in self._states.items():
             published, digest = state.published[-1 - back], hashlib.sha256()
-            for name, tensor in (*published.weights.items(), *published.widths.items()):
+            for name, tensor in (*published.weights.items(), *published.scales.items()):
                 digest.update(f"{name} {tensor.nbytes}\n".encode())
                 digest.update(view(tensor))
             found[vnode] = digest.hexdigest()
@@ -116,15 +116,17 @@ class Part:
     def put_weights(self, series: int, first: int, values: Array) -> None:
         self._weights(series).put(first, values)
 
-    def _weights(self, size: int) -> Series:
+    def _weights(self, size: int) -> FlatBuffer:
         tensors = (each for vnode in self._vnodes for _, each in sorted(self._states[vnode].shared().items()))
-        return Series.of([each for each in tensors if each.itemsize == size])
+        return FlatBuffer.of([each for each in tensors if each.itemsize == size])
 
     # --- microbatches ------------------------------------------------------------------------------------------
 
     def begin(self, step: int, ahead: int) -> None:
         """Microbatches of a step may come. ``ahead``: the number of updates before its own."""
-        self._steps[step] = _Step(weights={vnode: state.published[ahead] for vnode, state in self._states.items()})
+        self._steps[step] = _StepTensors(
+            weights={vnode: state.published[ahead] for vnode, state in self._states.items()}
+        )
         self._changes = {}
 
     def stop(self, step: int | None) -> None:
@@ -168,7 +170,7 @@ class Part:
         return found, all(gradients.finite for gradients in sums.values())
 
     def _new_sums(self, step: int) -> _Sums:
-        return {vnode: self._steps[step].weights[vnode].whole_gradients(step) for vnode in self._trained}
+        return {vnode: self._steps[step].weights[vnode].quantized_gradients(step) for vnode in self._trained}
 
     # --- sums --------------------------------------------------------------------------------------------------
 
@@ -195,8 +197,8 @@ class Part:
         """Add to the gradients of the states."""
         self._of_sums(self._totals(step), series).add(first, values)
 
-    def _of_sums(self, sums: _Sums, series: int) -> Series:
-        return Series.of([(sums[v].numbers, sums[v].squares)[series][spec.name] for v, spec in self._specs])
+    def _of_sums(self, sums: _Sums, series: int) -> FlatBuffer:
+        return FlatBuffer.of([(sums[v].numbers, sums[v].squares)[series][spec.name] for v, spec in self._specs])
 
     def _totals(self, step: int) -> _Sums:
         """The gradients of the states, which begin as zeros."""
@@ -204,7 +206,7 @@ class Part:
         for vnode, spec in self._specs:
             state = self._states[vnode]
             total = state.gradients(step)
-            assert isinstance(total, WholeGradients)
+            assert isinstance(total, QuantizedGradients)
             if spec.name not in total.numbers:
                 rows = row_count(spec.shape)
                 total.found[spec.name] = state.form(spec.name)
@@ -222,13 +224,13 @@ class Part:
             total.finite &= finite
         return {vnode: self._states[vnode].grad_square(step) for vnode in self._trained}
 
-    def update(self, step: int, scales: Mapping[VNodeId, float]) -> dict[VNodeId, Outcome]:
+    def update(self, step: int, clip_factors: Mapping[VNodeId, float]) -> dict[VNodeId, Outcome]:
         """After :meth:`squares`. The update can be read until the next step begins."""
-        return self._whole.update_of({v: self._states[v] for v in self._trained}, step, scales, self._changes)
+        return self._whole.update_of({v: self._states[v] for v in self._trained}, step, clip_factors, self._changes)
 
     def read_update(self, series: int, first: int, end: int) -> Array:
-        changes = ((self._changes[v][spec.name], self._states[v].widths[spec.name]) for v, spec in self._specs)
-        return Series.of([(each.numbers, each.width, width)[series] for each, width in changes]).between(first, end)
+        changes = ((self._changes[v][spec.name], self._states[v].scales[spec.name]) for v, spec in self._specs)
+        return FlatBuffer.of([(each.numbers, each.scale, scale)[series] for each, scale in changes]).between(first, end)
 
     def put_update(self, series: int, first: int, values: Array) -> None:
         """The pieces of a series come in their order. They change nothing before :meth:`apply`."""
@@ -238,15 +240,15 @@ class Part:
         del self._steps[step]
         arrived, self._arrived = self._arrived, {}
         rows = [row_count(spec.shape) for _, spec in self._specs]
-        wholes = Series(arrived.get(0, ())).split([spec.elements for _, spec in self._specs])
-        widths, following = (
-            (torch.from_numpy(each.view(np.float32)) for each in Series(arrived.get(series, ())).split(rows))
+        integers = FlatBuffer(arrived.get(0, ())).split([spec.elements for _, spec in self._specs])
+        scales, following = (
+            (torch.from_numpy(each.view(np.float32)) for each in FlatBuffer(arrived.get(series, ())).split(rows))
             for series in (1, 2)
         )
         for vnode in self._trained:
             changes = {}
             for spec in self._network.vnodes[vnode].parameters:
-                width = next(widths)
-                whole = torch.from_numpy(next(wholes)).view(len(width), -1)
-                changes[spec.name] = Change(numbers=whole, width=width), next(following)
+                scale = next(scales)
+                whole = torch.from_numpy(next(integers)).view(len(scale), -1)
+                changes[spec.name] = QuantizedDelta(numbers=whole, scale=scale), next(following)
             self._states[vnode].apply(changes)

@@ -20,7 +20,7 @@ from torch import Tensor
 
 from dcnr.compute import environment
 from dcnr.compute.backend import DTYPES, NAMES, view
-from dcnr.compute.data_parallel.partition import Part
+from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.whole_model import WholeModel
 from dcnr.compute.state_object import StateObject
 from dcnr.errors import ComputeError, Unreachable
@@ -31,7 +31,7 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.ports import Content, MemberCalls, Parcel
 from dcnr.session.record import Record
 
-_METHODS = frozenset(name for name in vars(Part) if not name.startswith("_"))
+_METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswith("_"))
 
 
 def whole_model(task: t.Open) -> WholeModel:
@@ -41,8 +41,8 @@ def whole_model(task: t.Open) -> WholeModel:
     return WholeModel(network, record.recipe, {vnode: each.address for each in task.shares for vnode in each.vnodes})
 
 
-class RemotePart:
-    """Has the public methods of a :class:`Part`, after :meth:`open`. They raise :class:`ComputeError`, also if the member is lost."""
+class RemotePartition:
+    """Has the public methods of a :class:`ModelPartition`, after :meth:`open`. They raise :class:`ComputeError`, also if the member is lost."""
 
     def __init__(self, calls: MemberCalls) -> None:
         self._calls = calls
@@ -70,14 +70,14 @@ class RemotePart:
             raise ComputeError(f"{t.MEMBER_LOST}: {error}") from error
 
 
-class LentPart:
-    """Implements :class:`dcnr.runtime.ports.Executor` for the calls of a :class:`RemotePart`, from any thread."""
+class PartitionServer:
+    """Implements :class:`dcnr.runtime.ports.Executor` for the calls of a :class:`RemotePartition`, from any thread."""
 
     def __init__(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
         """``tell`` hears what this machine holds."""
         self._tell = tell
         self._lock = threading.Lock()
-        self._held: tuple[str, Part] | None = None
+        self._held: tuple[str, ModelPartition] | None = None
 
     def execute(self, task: Parcel) -> Parcel:
         id, method, arguments = _unpacked(task)
@@ -99,7 +99,7 @@ class LentPart:
         self.close()
         whole, share = whole_model(task), next(each for each in task.shares if each.address == address)
         with self._lock:
-            self._held = id, Part(whole, address, updates=task.updates, threads=share.threads)
+            self._held = id, ModelPartition(whole, address, updates=task.updates, threads=share.threads)
         self._tell(f"computing {len(share.vnodes)} of the {len(whole.hosts)} VNodes of session {task.session[:8]}")
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
 """Sums, updates and complete weights as slices: objects that can be sent, checked and added each by itself.
 
 Each of the three consists of a few *series*: the elements of some tensors, one after another. Slice i of n has the i-th of n equal parts of
-every series, wherever tensors and rows begin. Its object is a line of JSON that says what it is (:class:`Label`), followed by the codes of
+every series, wherever tensors and rows begin. Its object is a line of JSON that says what it is (:class:`ShardLabel`), followed by the codes of
 these parts (:mod:`dcnr.compute.data_parallel.entropy_coding`). Shapes and sizes are not in it: the reader knows them from the model.
 """
 
@@ -25,17 +25,17 @@ from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.session.shards import SLICES_MOST
 
-Kind = Literal["sum", "update", "weights"]
-Form = tuple[int, str]
+ShardKind = Literal["sum", "update", "weights"]
+BufferSpec = tuple[int, str]
 """Of a series: the number of its elements, and a dtype of numpy that holds each."""
 _Holder = TypeVar("_Holder")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Label:
+class ShardLabel:
     """What a slice is. ``microbatches``: of a sum."""
 
-    kind: Kind
+    kind: ShardKind
     step: int
     slice: int
     slices: int
@@ -57,24 +57,24 @@ class Label:
         return count * self.slice // self.slices, count * (self.slice + 1) // self.slices
 
 
-def labels(kind: Kind, step: int, slices: int, microbatches: tuple[int, ...] = ()) -> list[Label]:
+def labels(kind: ShardKind, step: int, slices: int, microbatches: tuple[int, ...] = ()) -> list[ShardLabel]:
     """Of all slices. Raises :class:`ComputeError` if there cannot be that many, or none."""
     return [
-        Label(kind=kind, step=step, slice=index, slices=slices, microbatches=microbatches)
+        ShardLabel(kind=kind, step=step, slice=index, slices=slices, microbatches=microbatches)
         for index in range(max(slices, 1))
     ]
 
 
-class Series:
+class FlatBuffer:
     """The elements of arrays with one axis, one after another. It shares their memory."""
 
     def __init__(self, arrays: Sequence[Array]) -> None:
         self._arrays = arrays
 
     @staticmethod
-    def of(tensors: Sequence[Tensor]) -> Series:
+    def of(tensors: Sequence[Tensor]) -> FlatBuffer:
         """Of contiguous tensors. Floating-point numbers count as the unsigned integers that have their bits."""
-        return Series(
+        return FlatBuffer(
             [
                 np.frombuffer(view(each), f"{'u' if each.is_floating_point() else 'i'}{each.itemsize}")
                 for each in tensors
@@ -111,7 +111,7 @@ class Series:
             at += len(array)
 
 
-class Spread(Generic[_Holder]):
+class PartitionedBuffer(Generic[_Holder]):
     """A series whose tensors have several holders. Each has a series of its own ones, in the same order."""
 
     def __init__(self, tensors: Iterable[tuple[_Holder, int]]) -> None:
@@ -119,7 +119,7 @@ class Spread(Generic[_Holder]):
         self._runs = [(holder, sum(count for _, count in run)) for holder, run in groupby(tensors, lambda t: t[0])]
         self.count = sum(count for _, count in self._runs)
 
-    def ranges(self, label: Label) -> Iterator[tuple[_Holder, int, int]]:
+    def ranges(self, label: ShardLabel) -> Iterator[tuple[_Holder, int, int]]:
         """Who has the elements of a slice, one after another, and where they begin and end in its series."""
         (first, end), at, before = label.bounds(self.count), 0, Counter[_Holder]()
         for holder, count in self._runs:
@@ -129,7 +129,7 @@ class Spread(Generic[_Holder]):
             at += count
             before[holder] += count
 
-    def pieces(self, label: Label, values: Array) -> Iterator[tuple[_Holder, int, Array]]:
+    def pieces(self, label: ShardLabel, values: Array) -> Iterator[tuple[_Holder, int, Array]]:
         """The same, with views of the ``values`` of the slice in place of the ends."""
         at = 0
         for holder, first, end in self.ranges(label):
@@ -142,12 +142,12 @@ def joined(arrays: Sequence[Array]) -> Array:
     return arrays[0] if len(arrays) == 1 else np.concatenate(arrays or [np.empty(0, np.uint8)])
 
 
-def to_bytes(label: Label, parts: Sequence[Array]) -> bytes:
+def to_bytes(label: ShardLabel, parts: Sequence[Array]) -> bytes:
     """The object of a slice, with its part of each series."""
     return b"".join((label.line(), *(piece for part in parts for piece in entropy_coding.encode(part))))
 
 
-def digest(label: Label, parts: Sequence[Array]) -> Sha256:
+def digest(label: ShardLabel, parts: Sequence[Array]) -> Sha256:
     """The hash of a slice with these parts, however it is coded."""
     found = hashlib.sha256(label.line())
     for part in parts:
@@ -155,12 +155,12 @@ def digest(label: Label, parts: Sequence[Array]) -> Sha256:
     return Sha256(found.hexdigest())
 
 
-def from_bytes(label: Label, data: bytes, forms: Sequence[Form]) -> list[Array]:
+def from_bytes(label: ShardLabel, data: bytes, forms: Sequence[BufferSpec]) -> list[Array]:
     """The parts in an object. Raises ``ValueError`` unless it is this slice of series with these forms."""
     line = label.line()
     if not data.startswith(line):
         raise ValueError(f"it is not {label}")
-    decoder = entropy_coding.Decoder(memoryview(data)[len(line) :])
+    decoder = entropy_coding.EntropyDecoder(memoryview(data)[len(line) :])
     parts = []
     for count, dtype in forms:
         first, end = label.bounds(count)

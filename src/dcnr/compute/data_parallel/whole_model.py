@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from torch import Tensor
 
 from dcnr.compute.backend import canonical
-from dcnr.compute.quantization import Change
+from dcnr.compute.quantization import QuantizedDelta
 from dcnr.compute.segment_program import Parameters, Saved, SegmentProgram
 from dcnr.compute.state import VNodeState
 from dcnr.compute.weight_gradients import Gradients
@@ -18,28 +18,28 @@ from dcnr.session.recipe import Recipe, grad_scale
 
 HERE = ""
 """The host that is this process."""
-Changes = dict[VNodeId, dict[str, Change]]
+Changes = dict[VNodeId, dict[str, QuantizedDelta]]
 """By VNode and parameter."""
 Outputs = tuple[Sequence[Tensor], Sequence[float], Sequence[tuple[str, float]]]
-"""Of the forward of a segment: tensors, losses and squares, as in :class:`~dcnr.compute.segment_program.Forwarded`."""
+"""Of the forward of a segment: tensors, losses and squares, as in :class:`~dcnr.compute.segment_program.SegmentOutputs`."""
 Outcome = tuple[bool, Sequence[tuple[str, float]]]
 """Of the update of a VNode: whether its weights are finite, and its metrics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Passed:
+class ForwardPass:
     """A microbatch after forward."""
 
     losses: tuple[float, ...]
     """Of each cost, unweighted."""
     squares: tuple[tuple[str, float], ...]
-    """As in :class:`~dcnr.compute.segment_program.Forwarded`."""
+    """As in :class:`~dcnr.compute.segment_program.SegmentOutputs`."""
     saved: dict[int, Saved] = field(default_factory=dict)
     """By segment. Backward consumes it, to free memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stepped:
+class StepResult:
     """The updates of a step. ``grad_scale`` is 1 without clipping and with clipping by VNode."""
 
     grad_scale: float
@@ -76,7 +76,7 @@ class WholeModel:
         step: int,
         first_row: int,
         training: bool,
-    ) -> Passed:
+    ) -> ForwardPass:
         """``columns`` [rows, ...]. ``valid_targets``: for each cost, of the whole step."""
         saved: dict[int, Saved] = {}
 
@@ -95,7 +95,7 @@ class WholeModel:
         run: Callable[[Segment, Sequence[Tensor], Sequence[int]], Outputs],
         columns: Mapping[str, Tensor],
         valid_targets: Sequence[int],
-    ) -> Passed:
+    ) -> ForwardPass:
         """Pass a microbatch from segment to segment. ``run`` calls :meth:`forward_of`, wherever the segment is."""
         definition = self.network.definition
         edges: dict[int, Tensor] = {}
@@ -112,7 +112,7 @@ class WholeModel:
             for index, loss in zip(segment.costs, its_losses, strict=True):
                 losses[index] = loss
             squares += its_squares
-        return Passed(losses=tuple(losses), squares=tuple(squares))
+        return ForwardPass(losses=tuple(losses), squares=tuple(squares))
 
     def forward_of(
         self,
@@ -139,7 +139,7 @@ class WholeModel:
         # A tensor that leaves a segment may be sent to another PNode, so its memory layout must not matter.
         return (tuple(map(canonical, done.outputs)), done.losses, done.squares), done.saved
 
-    def backward(self, passed: Passed, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
+    def backward(self, passed: ForwardPass, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
         """The gradients go into ``weights``, by holder, some of them as products that are still to be computed."""
         self.backward_by(
             lambda segment, grads: self.programs[segment.index].backward(
@@ -155,20 +155,20 @@ class WholeModel:
                 found = run(segment, [grads.pop(edge) for edge in segment.grads_in])
                 grads.update(zip(segment.grads_out, found, strict=True))
 
-    def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> Stepped:
+    def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> StepResult:
         """Clip the gradients of all VNodes, and apply them."""
         trained = {vnode: states[vnode] for vnode in self.trained}
         squares = {vnode: state.grad_square(step) for vnode, state in trained.items()}
-        return self.update_by(lambda scales: self.update_of(trained, step, scales), squares)
+        return self.update_by(lambda clip_factors: self.update_of(trained, step, clip_factors), squares)
 
     def update_by(
         self, run: Callable[[Mapping[VNodeId, float]], Mapping[VNodeId, Outcome]], squares: Mapping[VNodeId, float]
-    ) -> Stepped:
+    ) -> StepResult:
         """``squares``: of the gradients. ``run`` calls :meth:`update_of` with their factors, wherever the VNodes are."""
         norm, each = self.recipe.clip_norm, self.recipe.clips_vnode
         scale = 1.0 if each else grad_scale([squares[vnode] for vnode in self.trained], norm)
         found = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
-        return Stepped(
+        return StepResult(
             grad_scale=scale,
             metrics=tuple(metric for vnode in self.trained for metric in found[vnode][1]),
             not_finite=tuple(vnode for vnode in self.trained if not found[vnode][0]),
@@ -178,7 +178,7 @@ class WholeModel:
         self,
         states: Mapping[VNodeId, VNodeState],
         step: int,
-        scales: Mapping[VNodeId, float],
+        clip_factors: Mapping[VNodeId, float],
         changes: Changes | None = None,
     ) -> dict[VNodeId, Outcome]:
         """Of some VNodes. ``changes`` gets the rounded changes of their weights."""
@@ -187,7 +187,7 @@ class WholeModel:
             applied = state.update(
                 step=step,
                 learning_rate=self.recipe.learning_rate(step),
-                grad_scale=scales[vnode],
+                grad_scale=clip_factors[vnode],
                 changes=None if changes is None else changes.setdefault(vnode, {}),
             )
             found[vnode] = applied.finite, applied.metrics

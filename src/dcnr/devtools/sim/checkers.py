@@ -20,7 +20,7 @@ from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import ProtocolError
-from dcnr.flow import Flow, Pause
+from dcnr.flow import Flow, Sleep
 from dcnr.ids import AUDIT, SERVING, SHARED, PeerId, SessionId, Sha256, VNodeId, is_temporary
 from dcnr.machine import Compute, Effect, Emit, Event, Handle, Received, Respond, Send, Shutdown, StoreCreate
 from dcnr.orchestrator.session.phase import Phase, allowed
@@ -303,7 +303,7 @@ class Watch:
         return [
             (process, flow)
             for process, flow in self._flows()
-            if self._questions.get(flow) is (question := _question(flow)) and not isinstance(question, Pause)
+            if self._questions.get(flow) is (question := _question(flow)) and not isinstance(question, Sleep)
         ]
 
     def at_end(self) -> None:

@@ -11,7 +11,7 @@ from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
 from dcnr.devtools.sim.tensors import Table
 from dcnr.devtools.sim.worker import Executor, state_sha256
 from dcnr.machine import TensorRef
-from dcnr.pnode.audit.misbehaving import Change, Lie, Misbehaviour
+from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, States, Task, Update
 
 Sent = tuple[Digest, tuple[int, ...], str]
@@ -40,7 +40,7 @@ class MisbehavingExecutor(Executor):
                 given = self._values(task.grads)
                 backward = super().execute(task)
                 return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
-            case Update() if lie.change is Change.FLIPPED:
+            case Update() if lie.change is Tampering.FLIPPED:
                 return super().execute(replace(task, grad_scale=-task.grad_scale))
             case Update():
                 with self._put_back(task.states):
@@ -65,13 +65,13 @@ class MisbehavingExecutor(Executor):
         """What is sent in place of ``results``. ``given``: the inputs of the task."""
         right, last = self._values(results), self._last.get(of, [])
         self._last[of] = right
-        others = [*given, *last] if lie.change is Change.COPIED else last
+        others = [*given, *last] if lie.change is Tampering.COPIED else last
         wrong = []
         for ref, (value, shape, dtype) in zip(results, right, strict=True):
-            if lie.change in (Change.COPIED, Change.STALE):
+            if lie.change in (Tampering.COPIED, Tampering.STALE):
                 found = next((other for other, *kind in others if kind == [shape, dtype]), value)
             else:
-                part = {Change.ZERO: "", Change.NAN: NAN}.get(lie.change, value)
+                part = {Tampering.ZERO: "", Tampering.NAN: NAN}.get(lie.change, value)
                 found = digest(lie.change.name, lie.noise, part)
             self._table.release(ref.handle)
             wrong.append(self._table.tensor(found, f"{lie.change.name} result", shape, dtype, digest=found))

@@ -19,7 +19,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import ComputeError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
-from dcnr.pnode.audit.misbehaving import KINDS, Change, wrong_gradient
+from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.record import Record
 from dcnr.session.shards import SLICES_MOST
@@ -211,7 +211,7 @@ class ModelExecutor:
             raise Violation("Oracle", f"microbatch {task.step}/{task.microbatch} gets other rows")
         if (change := wrong_gradient(self._misbehave, task.step, task.microbatch)) is not None:
             gradients = {
-                use: NAN if change is Change.NAN else digest(change.name, value) for use, value in gradients.items()
+                use: NAN if change is Tampering.NAN else digest(change.name, value) for use, value in gradients.items()
             }
         now.waiting[task.microbatch] = gradients
         finite = not any(NAN in value for value in gradients.values())
@@ -236,7 +236,7 @@ class ModelExecutor:
             for index in range(task.slices if found else 0)
         ]
         digests = tuple(map(_digest, contents)) if task.digests else ()
-        if self._misbehave and KINDS[self._misbehave].change is Change.CORRUPT:
+        if self._misbehave and KINDS[self._misbehave].change is Tampering.CORRUPT:
             contents = [[(number, dict.fromkeys(each, "corrupt")) for number, each in content] for content in contents]
         slices = (self._write(("sum", task.step, index, task.slices), each) for index, each in enumerate(contents))
         return t.Sliced(slices=tuple(slices), microbatches=tuple(found), digests=digests)

@@ -15,7 +15,7 @@ KEPT_MOST = 4
 """Number of steps with a kept state whose bounds are remembered. Sessions return to the newest mark or one of two commits."""
 
 
-class Watch:
+class AnomalyDetector:
     """See the module's docstring. ``ways``: what is watched."""
 
     def __init__(self, host: Assignment, ways: Collection[Way], microbatches: int) -> None:
@@ -28,7 +28,7 @@ class Watch:
         self._kept: dict[int, dict[Way, Bounds]] = {}
         """By step with a kept state."""
 
-    def inherit(self, before: Watch, base_step: int) -> None:
+    def inherit(self, before: AnomalyDetector, base_step: int) -> None:
         """Continue with the bounds that an earlier placement here had after ``base_step``. So they also hold for a PNode that takes the
         place of another one."""
         kept = before._kept.get(base_step, {})

@@ -9,15 +9,15 @@ from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Discard, Retain, Send, Settle, StopUpload, TensorRef, Upload
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.hosting.assignment import Assignment
-from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.tasks import KeptObject
 from dcnr.protocol import messages as m
 
 
-class Exhibits:
+class EvidenceUploader:
     """See the module's docstring. Tensors are written to the home at once, and uploaded one after another."""
 
-    def __init__(self, host: Assignment, snapshots: Snapshots) -> None:
+    def __init__(self, host: Assignment, snapshots: SnapshotWriter) -> None:
         self._host = host
         self._snapshots = snapshots
         self._step = 0
@@ -47,15 +47,15 @@ class Exhibits:
     def _upload(self) -> None:
         host = self._host
         if self._waiting:
-            upload, found = host.ids.next(), self._waiting.popleft()
-            self._uploads[upload] = found
+            upload, tensor_object = host.ids.next(), self._waiting.popleft()
+            self._uploads[upload] = tensor_object
             host.out.append(
                 Upload(
                     id=upload,
                     peer=host.owner,
                     session=host.session,
-                    sha256=found.sha256,
-                    size_bytes=found.size_bytes,
+                    sha256=tensor_object.sha256,
+                    size_bytes=tensor_object.size_bytes,
                     token=self._token,
                 )
             )
@@ -64,14 +64,14 @@ class Exhibits:
         return id in self._uploads
 
     def uploaded(self, id: int) -> None:
-        host, found = self._host, self._uploads.pop(id)
+        host, tensor_object = self._host, self._uploads.pop(id)
         stored = m.Stored(
             session=host.session,
             instance=host.instance,
             step=self._step,
             vnode=VNodeId(""),
-            sha256=found.sha256,
-            size_bytes=found.size_bytes,
+            sha256=tensor_object.sha256,
+            size_bytes=tensor_object.size_bytes,
         )
         host.out.append(Send(peer=host.owner, message=stored))
         self._upload()

@@ -23,7 +23,7 @@ BOAST = 10
 """Factor on the speed and the memory that a boasting PNode announces."""
 
 
-class Change(Enum):
+class Tampering(Enum):
     """What happens to a result. Of :class:`Forward` and :class:`Backward`, it is that of each tensor that other PNodes get."""
 
     ZERO = auto()
@@ -43,29 +43,29 @@ class Change(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kind:
+class MisbehaviorSpec:
     """``tasks``: those whose results are changed; none for lies that are no results."""
 
-    change: Change | None = None
+    change: Tampering | None = None
     tasks: tuple[type[Task], ...] = ()
 
 
 _SENT = (Forward, Backward)
-KINDS: Mapping[str, Kind] = {
-    "zero": Kind(change=Change.ZERO, tasks=_SENT),
-    NAN: Kind(change=Change.NAN, tasks=_SENT),
-    "scaled": Kind(change=Change.SCALED, tasks=_SENT),
-    "flipped": Kind(change=Change.FLIPPED, tasks=(Backward, Update)),
-    NOISE: Kind(change=Change.NOISY, tasks=_SENT),
-    "frozen": Kind(change=Change.FROZEN, tasks=(Update,)),
-    "copied": Kind(change=Change.COPIED, tasks=_SENT),
-    "stale": Kind(change=Change.STALE, tasks=_SENT),
-    "corrupt": Kind(change=Change.CORRUPT, tasks=(Snapshot,)),
-    WITHHELD: Kind(),
-    MISLABELLED: Kind(),
-    BOASTING: Kind(),
-    TIMED: Kind(change=Change.SCALED, tasks=_SENT),
-    "colluding": Kind(change=Change.NOISY, tasks=_SENT),
+KINDS: Mapping[str, MisbehaviorSpec] = {
+    "zero": MisbehaviorSpec(change=Tampering.ZERO, tasks=_SENT),
+    NAN: MisbehaviorSpec(change=Tampering.NAN, tasks=_SENT),
+    "scaled": MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
+    "flipped": MisbehaviorSpec(change=Tampering.FLIPPED, tasks=(Backward, Update)),
+    NOISE: MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
+    "frozen": MisbehaviorSpec(change=Tampering.FROZEN, tasks=(Update,)),
+    "copied": MisbehaviorSpec(change=Tampering.COPIED, tasks=_SENT),
+    "stale": MisbehaviorSpec(change=Tampering.STALE, tasks=_SENT),
+    "corrupt": MisbehaviorSpec(change=Tampering.CORRUPT, tasks=(Snapshot,)),
+    WITHHELD: MisbehaviorSpec(),
+    MISLABELLED: MisbehaviorSpec(),
+    BOASTING: MisbehaviorSpec(),
+    TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
+    "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
 }
 """By name. :data:`dcnr.pnode.audit.misbehaviors.TEXTS` says what each does."""
 
@@ -74,7 +74,7 @@ KINDS: Mapping[str, Kind] = {
 class Lie:
     """``noise``: the seed of the noise, which follows from step and microbatch."""
 
-    change: Change
+    change: Tampering
     noise: int = 0
 
 
@@ -96,7 +96,7 @@ class Misbehaviour:
             return None
         if self.kind == TIMED and (self.others_idle or self._careful_steps > 0):
             return None
-        if kind.change is not Change.NOISY:
+        if kind.change is not Tampering.NOISY:
             return Lie(change=kind.change)
         assert isinstance(task, Forward | Backward)
         noise = _noise(task.step, task.microbatch)
@@ -117,7 +117,7 @@ def _noise(step: int, microbatch: int) -> int:
     return int.from_bytes(hashlib.sha256(f"{step} {microbatch}".encode()).digest()[:7])
 
 
-def wrong_gradient(kind: str, step: int, microbatch: int) -> Change | None:
+def wrong_gradient(kind: str, step: int, microbatch: int) -> Tampering | None:
     """How a contributor of this kind changes the gradient of a microbatch; ``None`` = not at all. '' is an honest one."""
     if not kind or Backward not in KINDS[kind].tasks or (kind == NOISE and _noise(step, microbatch) % NOISY_SHARE):
         return None

@@ -21,7 +21,7 @@ from dcnr.trust.receipts import Way
 Tensors = tuple[TensorRef, ...]
 
 
-class Comparisons:
+class TensorComparer:
     """See the module's docstring. The owner asks for one after another."""
 
     def __init__(self, host: Assignment) -> None:

@@ -28,10 +28,10 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.exchange import Exchanging, discard_received, release
-from dcnr.pnode.data_parallel.group import Cut
-from dcnr.pnode.data_parallel.local_step import Identity, Round
-from dcnr.pnode.data_parallel.worker_process import Process, Processes
+from dcnr.pnode.data_parallel.exchange import ShardExchange, discard_received, release_shards
+from dcnr.pnode.data_parallel.group import GroupPartition
+from dcnr.pnode.data_parallel.local_step import LocalStep, SumSigner
+from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
@@ -39,20 +39,20 @@ from dcnr.session.record import Record
 from dcnr.session.rows import microbatch_rows
 
 
-class Contributor:
+class ContributorSession:
     """For one session. Effects are appended to ``out``."""
 
     def __init__(
         self,
         ticket: m.Contribute,
         *,
-        processes: Processes,
+        processes: ModelProcessManager,
         ids: Ids,
         limits: Limits,
         out: list[Effect],
         flows: Flows,
         now: Callable[[], Instant],
-        identity: Identity | None,
+        identity: SumSigner | None,
     ) -> None:
         """Raises errors of :mod:`dcnr.errors`, ``ValueError``, ``KeyError`` and ``TypeError`` if the ticket cannot be used."""
         self.ticket = ticket
@@ -63,12 +63,12 @@ class Contributor:
         self._bytes = one, two - one
         """What it needs with one thread, and for each more."""
         self._threads = 1
-        self._cut: Cut | None = None
+        self._cut: GroupPartition | None = None
         self.refusal = ""
         """Why it has ended by itself."""
         self.computed = 0
         """Number of microbatches, for display."""
-        self.tell_at: Instant | None = None
+        self.report_at: Instant | None = None
         """When the owner hears of it next, at the latest."""
         self._processes = processes
         self._ids = ids
@@ -79,7 +79,7 @@ class Contributor:
         self._identity = identity
         self._work: m.Work | None = None
         """The newest one, of any step."""
-        self._rounds: dict[int, Round] = {}
+        self._steps: dict[int, LocalStep] = {}
         """By step, ascending. There are two with a delay."""
         self._loading = False
         self._reading: tuple[Sha256, ...] = ()
@@ -87,7 +87,7 @@ class Contributor:
         self._report_due = False
         """The owner has to hear something."""
         self._reads: dict[int, Callable[[TransferEvent], None]] = {}
-        self.exchanging = Exchanging(self, ids, out, Flows(beside=flows), limits.sent_at_once)
+        self.shard_exchange = ShardExchange(self, ids, out, Flows(beside=flows), limits.sent_at_once)
 
     @property
     def microbatches(self) -> int:
@@ -100,7 +100,7 @@ class Contributor:
         return self.process is not None and self.process.updates
 
     @property
-    def cut(self) -> Cut | None:
+    def cut(self) -> GroupPartition | None:
         """If a group holds the model."""
         return self._cut if self.process is None else self.process.cut
 
@@ -131,19 +131,19 @@ class Contributor:
     def renew(self, ticket: m.Contribute) -> None:
         """The link, the placement or the owner have changed."""
         if ticket.epoch != self.ticket.epoch:
-            self.exchanging.stop()
+            self.shard_exchange.stop()
             if not self.updates:  # An updater does so when it is adopted.
                 self._out.append(discard_received(ticket.session))
         if (ticket.epoch, ticket.instance) != (self.ticket.epoch, self.ticket.instance):
             self._work = None  # Nothing is added that the new owner does not name.
-        for each in self._rounds.values():
+        for each in self._steps.values():
             each.work = None if self._work is None else each.work
             if ticket.instance != self.ticket.instance:
                 each.forget(self.process)
             each.repeat_everything()
         self.ticket = ticket
         self._out.append(Admit(session=tasks.shared(ticket.session), token=ticket.token))
-        self.go_on(report=True)
+        self.advance(report=True)
 
     def work(self, message: m.Work) -> None:
         count, step = self.microbatches, message.step
@@ -152,33 +152,33 @@ class Contributor:
             return  # No owner sends that.
         if self._work is not None and message.number <= self._work.number:
             return
-        for each in list(self._rounds.values()):
+        for each in list(self._steps.values()):
             other = each.step == step and each.version != message.version
             if other or abs(each.step - step) > self.record.recipe.delay:
                 each.forget(self.process)  # The session may return to these weights before the process has others.
-                self._rounds.pop(each.step).end()
+                self._steps.pop(each.step).end()
                 self._settle(step - self.record.recipe.delay - 1)  # After a rollback, `each` may be a later step.
-        if step not in self._rounds:
+        if step not in self._steps:
             definition = self.network.definition
-            new = Round(
-                step, message.version, self, definition, self._identity, self.exchanging, self._flows, self._out
+            new = LocalStep(
+                step, message.version, self, definition, self._identity, self.shard_exchange, self._flows, self._out
             )
-            self._rounds = dict(sorted((self._rounds | {step: new}).items()))
+            self._steps = dict(sorted((self._steps | {step: new}).items()))
         self._work = message
-        self._rounds[step].follow(message, compute, repeat)
-        self.go_on(report=True)
+        self._steps[step].follow(message, compute, repeat)
+        self.advance(report=True)
 
-    def _tell(self) -> None:
+    def _report(self) -> None:
         """Tell the owner everything that it does not know."""
         self._report_due = False
-        self.tell_at = Instant(self._now() + self._limits.contribution_interval_s)
+        self.report_at = Instant(self._now() + self._limits.contribution_interval_s)
         message = m.Contribution(
             session=self.ticket.session,
             epoch=self.ticket.epoch,
             instance=self.ticket.instance,
             number=0 if self._work is None else self._work.number,
             version=self.process.version if self.process else "",
-            steps=tuple(each.tell() for each in self._rounds.values()),
+            steps=tuple(each.report() for each in self._steps.values()),
             threads=self.threads,
             refusal=self.refusal,
         )
@@ -186,15 +186,15 @@ class Contributor:
 
     def time_passed(self, now: Instant) -> None:
         """Tell the owner from time to time."""
-        if self.tell_at is not None and self.tell_at <= now:
-            self.tell_at = None
+        if self.report_at is not None and self.report_at <= now:
+            self.report_at = None
             if self._work is not None:
-                self.go_on(report=True)
+                self.advance(report=True)
 
     # --- the process ----------------------------------------------------------------------------------------
 
     @property
-    def process(self) -> Process | None:
+    def process(self) -> ModelProcess | None:
         """The process, if this session has it."""
         current = self._processes.current
         return current if current is not None and current.session == self.ticket.session else None
@@ -206,12 +206,12 @@ class Contributor:
 
     def _clear(self) -> None:
         self._flows.stop()
-        self.exchanging.stop()
+        self.shard_exchange.stop()
         self._reads = {}
         self._loading, self._reading = False, ()
-        for each in self._rounds.values():
+        for each in self._steps.values():
             each.end()
-        self._rounds = {}
+        self._steps = {}
         self._settle(None)
 
     def _settle(self, step: int | None) -> None:
@@ -224,31 +224,31 @@ class Contributor:
         self.refusal = reason or "the session is withdrawn"
         if self.updates:
             # The process and the home stay as they are, and it may compute the same microbatches again.
-            for each in self._rounds.values():
+            for each in self._steps.values():
                 each.forget(self.process)
         else:
             if self.process is not None:
                 self._processes.end()
-            self._out += release(self.ticket.session)
+            self._out += release_shards(self.ticket.session)
         self._clear()
         if reason:
             self._refuse(reason)
 
     def _refuse(self, reason: str) -> None:
         self.refusal = reason
-        self._tell()
+        self._report()
 
     # --- what is missing ------------------------------------------------------------------------------------
 
-    def go_on(self, *, report: bool = False) -> None:
+    def advance(self, *, report: bool = False) -> None:
         """Begin what is wanted and not there."""
         self._report_due |= report
         if self._work is not None and not self.refusal:
-            self._advance(self._work)
+            self._start_missing_work(self._work)
         if self._report_due and not self.refusal:
-            self._tell()
+            self._report()
 
-    def _advance(self, work: m.Work) -> None:
+    def _start_missing_work(self, work: m.Work) -> None:
         process = self.process
         if process is None:
             other = self._processes.current
@@ -258,39 +258,39 @@ class Contributor:
             process = self._processes.begin(
                 self.ticket.session, updates=False, delay=self.record.recipe.delay, cut=self._cut
             )
-        rounds = (each for each in self._rounds.values() if each.step > process.step or each.work is work)
-        wanted = ((each, number) for each in rounds for number in each.open())
+        steps = (each for each in self._steps.values() if each.step > process.step or each.work is work)
+        wanted = ((each, number) for each in steps for number in each.pending())
         for each, number in islice(wanted, self.threads + self._limits.contributed_ahead) if process.columns else ():
             each.read(number, self._fetch_examples)
-        self.exchanging.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
+        self.shard_exchange.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
         if not self._loading and self._next_weights(process) is not None:
             self._loading = True
             self._flows.start(self._load(process))
         begins = True  # The older step comes first.
-        for each in self._rounds.values():
+        for each in self._steps.values():
             if each.work is not None and process.computes(each.step, each.version):
                 each.add(process, each.work)
-                if begins and each.open():
+                if begins and each.pending():
                     begins = each.compute(process, each.work, self.threads)
                     self._report_due |= (
                         begins  # The step's last microbatch has started, so the owner should assign more.
                     )
 
-    def _next_weights(self, process: Process) -> m.Weights | None:
+    def _next_weights(self, process: ModelProcess) -> m.Weights | None:
         """The next ones on the way to the newest weights, if their slices have arrived."""
         way = () if self._work is None or process.updates else self._work.weights
         known = [weights.version for weights in way]
         weights = next(iter(way[known.index(process.version) + 1 if process.version in known else 0 :]), None)
         if weights is None or not (weights.complete or weights.before == process.version):
             return None  # If something is missing, the owner hears what is here, and then says how to go on.
-        return weights if self.exchanging.has(weights) else None
+        return weights if self.shard_exchange.has(weights) else None
 
-    async def _load(self, process: Process) -> None:
+    async def _load(self, process: ModelProcess) -> None:
         while (weights := self._next_weights(process)) is not None:
             slices = self._reading = tuple(each.sha256 for each in weights.slices)
             earlier = None
             if weights.complete:
-                for each in self._rounds.values():
+                for each in self._steps.values():
                     each.forget(self.process)
                 opened: tasks.Opened = await process.change(
                     tasks.Open(
@@ -305,7 +305,7 @@ class Contributor:
             else:
                 await process.change(tasks.ApplyUpdate(step=weights.step, slices=slices))
             self._report_due = True
-            process.has(weights.version, weights.step, earlier)
+            process.set_weights(weights.version, weights.step, earlier)
         self._loading, self._reading = False, ()
 
     # --- rows -----------------------------------------------------------------------------------------------
@@ -345,10 +345,10 @@ class Contributor:
     # --- transfers ------------------------------------------------------------------------------------------
 
     def owns(self, id: int) -> bool:
-        return id in self._reads or self.exchanging.owns(id)
+        return id in self._reads or self.shard_exchange.owns(id)
 
     def transferred(self, event: TransferEvent) -> None:
         if event.id in self._reads:
             self._reads.pop(event.id)(event)
         else:
-            self.exchanging.transferred(event)
+            self.shard_exchange.transferred(event)

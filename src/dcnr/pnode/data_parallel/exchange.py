@@ -10,13 +10,13 @@ from dcnr.flow import Flows
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Admit, Delete, Discard, Effect, Obtain, Send, StopUpload, TransferEvent, TransferFailed, Upload
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.worker_process import Process
+from dcnr.pnode.data_parallel.worker_process import ModelProcess
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 
 
-class Contributing(Protocol):
+class ExchangeClient(Protocol):
     """For whom it is done."""
 
     ticket: m.Contribute
@@ -26,19 +26,21 @@ class Contributing(Protocol):
         """Of a step."""
 
     @property
-    def process(self) -> Process | None: ...
+    def process(self) -> ModelProcess | None: ...
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Weights have arrived."""
 
 
-class Exchanging:
+class ShardExchange:
     """See the module's docstring. It also knows the objects that this PNode has got or written, and deletes them. Effects are appended to
     ``out``."""
 
-    def __init__(self, contributor: Contributing, ids: Ids, out: list[Effect], flows: Flows, at_once: int) -> None:
-        """``at_once``: so many slices are sent at a time."""
-        self._at_once = at_once
+    def __init__(
+        self, contributor: ExchangeClient, ids: Ids, out: list[Effect], flows: Flows, max_uploads: int
+    ) -> None:
+        """``max_uploads``: so many slices are sent at a time."""
+        self._max_uploads = max_uploads
         self._contributor = contributor
         self._shared = tasks.shared(contributor.ticket.session)
         self._ids = ids
@@ -67,7 +69,7 @@ class Exchanging:
         self._number = message.number
         self._keep({each.number for each in (*message.send, *message.get)} | {each.number for each in message.add})
         if known := tuple(outcome for outcome in self._orders.values() if outcome is not None):
-            self._tell(known)
+            self._report(known)
         for transfer in message.send:
             if not self._is_new(transfer.number):
                 continue
@@ -84,7 +86,7 @@ class Exchanging:
                 self._transfer(Obtain, transfer)
         for addition in message.add:
             if self._is_new(addition.number):
-                self._flows.start(self._add(addition))
+                self._flows.start(self._reduce(addition))
 
     def stop(self) -> None:
         """The owner has changed, or nothing is contributed any more."""
@@ -108,15 +110,15 @@ class Exchanging:
     def _ended(self, outcome: m.Outcome) -> None:
         if outcome.number in self._orders:
             self._orders[outcome.number] = outcome
-            self._tell((outcome,))
+            self._report((outcome,))
 
-    def _tell(self, outcomes: tuple[m.Outcome, ...]) -> None:
+    def _report(self, outcomes: tuple[m.Outcome, ...]) -> None:
         ticket = self._contributor.ticket
         message = m.Exchanged(session=ticket.session, epoch=ticket.epoch, outcomes=outcomes)
         self._out.append(Send(peer=ticket.owner, message=message))
 
     def _send(self) -> None:
-        for order in islice(self._unsent.values(), self._at_once):
+        for order in islice(self._unsent.values(), self._max_uploads):
             if order.number not in self._running:
                 self._transfer(Upload, order)
 
@@ -132,7 +134,7 @@ class Exchanging:
             if kind is Obtain and not reason:
                 self._weights.setdefault(sha256, order.step)  # It may have become too old on its way.
                 self._arrived.add(sha256)
-                self._contributor.go_on()
+                self._contributor.advance()
 
         if not order.peer.addresses and not order.token:
             ended(TransferFailed(id=id, reason=f"PNode {order.peer.peer[:8]} has no address"))
@@ -157,7 +159,7 @@ class Exchanging:
     def transferred(self, event: TransferEvent) -> None:
         self._transfers.pop(event.id)(event)
 
-    async def _add(self, order: m.Addition) -> None:
+    async def _reduce(self, order: m.Addition) -> None:
         process, count = self._contributor.process, self._contributor.microbatches
         parts = tuple((each.sha256, microbatches(each.microbatches, count) or ()) for each in order.summands)
         written: tasks.Written | tasks.Unusable | str = "it has nothing to add"
@@ -176,9 +178,9 @@ class Exchanging:
 
     def written(self, step: int, slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
         """Slices of a sum are in the home."""
-        found = as_slices(slices)
-        self._sums |= {each.sha256: step for each in found}
-        return found
+        shards = as_shards(slices)
+        self._sums |= {each.sha256: step for each in shards}
+        return shards
 
     def has(self, weights: m.Weights) -> bool:
         return all(each.sha256 in self._arrived for each in weights.slices)
@@ -197,7 +199,7 @@ class Exchanging:
             self._out.append(Delete(session=self._shared, objects=(*sums, *weights)))
 
 
-def release(session: SessionId) -> list[Effect]:
+def release_shards(session: SessionId) -> list[Effect]:
     """Take nothing more from others, and delete all slices of a session."""
     shared = tasks.shared(session)
     return [
@@ -212,5 +214,5 @@ def discard_received(session: SessionId) -> Effect:
     return Discard(session=tasks.shared(session), keep=(), guarded=True)
 
 
-def as_slices(slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
+def as_shards(slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
     return tuple(m.Slice(sha256=each.sha256, size_bytes=each.size_bytes) for each in slices)

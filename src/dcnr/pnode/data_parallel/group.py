@@ -16,7 +16,7 @@ from dcnr.session.recipe import Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cut:
+class GroupPartition:
     """How a group holds a model."""
 
     shares: tuple[Share, ...]
@@ -29,21 +29,21 @@ class Cut:
         return not {share.address for share in self.shares} <= {"", *(member.address for member in members)}
 
 
-class Group:
+class MachineGroup:
     """It has no members unless the volunteer has declared it."""
 
     def __init__(self, capabilities: Capabilities) -> None:
         self.members: tuple[Member, ...] = ()
         self._own = Room(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
 
-    def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> Cut | None:
+    def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
         """With as many microbatches at once as keep all threads busy, or as fit. ``free_bytes``: here. ``updates``: with the optimizer.
         ``None`` = there are no members, or the model does not fit."""
         if not self.members:
             return None
         lent = (Room(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
         rooms = [replace(self._own, memory_bytes=free_bytes), *lent]
-        need = partial(_need, network, recipe, updates)
+        need = partial(_needed_bytes, network, recipe, updates)
         # Each cut lets a microbatch wait for a moment.
         window, most = 0, min(sum(room.threads for room in rooms) + len(self.members), recipe.microbatches)
         while window < most:
@@ -58,7 +58,7 @@ class Group:
             for address, vnodes, room in zip(addresses, parts, rooms, strict=True)
             if vnodes
         )
-        return Cut(shares=shares, window=window, own_bytes=need(window, parts[0], self._own.threads))
+        return GroupPartition(shares=shares, window=window, own_bytes=need(window, parts[0], self._own.threads))
 
     def advice(self) -> str:
         """For a PNode that has no room for a model."""
@@ -68,11 +68,11 @@ class Group:
         return f"its VNodes do not fit with the {mb(lent)} of the members of this group either"
 
 
-def _need(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
+def _needed_bytes(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
     rows, delay, chosen = recipe.rows, recipe.delay, recipe.optimizer
-    found = contributor_bytes(network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay)
+    total = contributor_bytes(network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay)
     if updates:
-        found += memory(
+        total += memory(
             network,
             vnodes,
             rows=rows,
@@ -84,4 +84,4 @@ def _need(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: 
             weight_gradients=recipe.weight_gradients,
             gradient_bits=recipe.gradient_bits,
         ).total
-    return found
+    return total

@@ -12,8 +12,8 @@ from dcnr.ids import PeerId, Sha256
 from dcnr.machine import Effect, Release, Retain, TensorRef
 from dcnr.model.graph import Definition
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.exchange import Exchanging
-from dcnr.pnode.data_parallel.worker_process import Process
+from dcnr.pnode.data_parallel.exchange import ShardExchange
+from dcnr.pnode.data_parallel.worker_process import ModelProcess
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import ranges
@@ -25,11 +25,11 @@ class StepListener(Protocol):
 
     computed: int
 
-    def go_on(self, *, report: bool = False) -> None: ...
+    def advance(self, *, report: bool = False) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
+class SumSigner:
     """Who signs sums in a community."""
 
     peer: PeerId
@@ -38,17 +38,17 @@ class Identity:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Sum:
+class _LocalSum:
     microbatches: set[int] = field(default_factory=set)
     written: bool = False
     """It gets nothing more."""
     slices: tuple[m.Slice, ...] = ()
     receipt: tuple[m.Signed, ...] = ()
-    told: bool = False
+    reported: bool = False
     """The owner has heard of the slices since its newest message."""
 
 
-class Round:
+class LocalStep:
     """The microbatches of ``step`` with the weights ``version``. Effects are appended to ``out``."""
 
     def __init__(
@@ -57,8 +57,8 @@ class Round:
         version: str,
         listener: StepListener,
         definition: Definition,
-        identity: Identity | None,
-        exchange: Exchanging,
+        identity: SumSigner | None,
+        exchange: ShardExchange,
         flows: Flows,
         out: list[Effect],
     ) -> None:
@@ -67,60 +67,60 @@ class Round:
         self.step, self.version = step, version
         self.work: m.Work | None = None
         """The newest one of this owner and placement."""
-        self._wanted: tuple[int, ...] = ()
+        self._assigned: tuple[int, ...] = ()
         """The microbatches that it names, in their order."""
         self._credited: tuple[int, ...] = ()
         """Those of them whose gradients are to be added."""
-        self._rows: dict[int, tuple[TensorRef, ...] | None] = {}
+        self._examples: dict[int, tuple[TensorRef, ...] | None] = {}
         """Of microbatches that have not begun; ``None`` = they are being read."""
         self._begun: set[int] = set()
         self._hashes: dict[int, tuple[Sha256, ...]] = {}
         """Of the columns of the microbatches that have begun."""
         self._computed: dict[int, m.Computed] = {}
-        self._apart: set[int] = set()
+        self._uncredited: set[int] = set()
         """Those whose gradients wait in the process."""
-        self._sums: dict[int, _Sum] = {}
-        self._untold: list[int] = []
+        self._sums: dict[int, _LocalSum] = {}
+        self._unreported: list[int] = []
         """Computed ones that the owner has not heard of."""
 
     def follow(self, work: m.Work, compute: tuple[int, ...], repeat: tuple[int, ...]) -> None:
         self.work, self._credited = work, compute
-        self._wanted = tuple(dict.fromkeys((*compute, *repeat)))
+        self._assigned = tuple(dict.fromkeys((*compute, *repeat)))
         self.repeat_everything()
 
     # --- reports --------------------------------------------------------------------------------------------
 
     def repeat_everything(self) -> None:
         """The owner may have had no use for what it was told before."""
-        self._untold = sorted(self._computed)
-        for found in self._sums.values():
-            found.told = False
+        self._unreported = sorted(self._computed)
+        for local_sum in self._sums.values():
+            local_sum.reported = False
 
-    def tell(self) -> m.StepContribution:
+    def report(self) -> m.StepContribution:
         """Everything that the owner does not know."""
-        said = m.StepContribution(
+        report = m.StepContribution(
             step=self.step,
             number=0 if self.work is None else self.work.number,
-            computed=tuple(self._computed[number] for number in self._untold),
+            computed=tuple(self._computed[number] for number in self._unreported),
             sums=tuple(
                 m.Sum(
                     number=number,
-                    microbatches=ranges(sorted(found.microbatches)),
-                    slices=() if found.told else found.slices,
-                    receipt=() if found.told else found.receipt,
+                    microbatches=ranges(sorted(local_sum.microbatches)),
+                    slices=() if local_sum.reported else local_sum.slices,
+                    receipt=() if local_sum.reported else local_sum.receipt,
                 )
-                for number, found in self._sums.items()
-                if found.microbatches
+                for number, local_sum in self._sums.items()
+                if local_sum.microbatches
             ),
         )
-        self._untold = []
-        for found in self._sums.values():
-            found.told = bool(found.slices)
-        return said
+        self._unreported = []
+        for local_sum in self._sums.values():
+            local_sum.reported = bool(local_sum.slices)
+        return report
 
     # --- forgetting -----------------------------------------------------------------------------------------
 
-    def forget(self, process: Process | None, microbatches: Iterable[int] | None = None) -> None:
+    def forget(self, process: ModelProcess | None, microbatches: Iterable[int] | None = None) -> None:
         """As if they had never been computed; ``None`` = all."""
         forgotten = set(self._begun if microbatches is None else microbatches)
         if not forgotten:
@@ -128,48 +128,50 @@ class Round:
         if process is not None and process.computes(self.step, self.version):
             process.run(tasks.Forget(step=self.step, microbatches=tuple(sorted(forgotten)))).ask(lambda ready: None)
         self._begun -= forgotten
-        self._apart -= forgotten
-        self._computed = {number: found for number, found in self._computed.items() if number not in forgotten}
-        self._untold = [number for number in self._untold if number not in forgotten]
-        self._sums = {number: found for number, found in self._sums.items() if not found.microbatches & forgotten}
+        self._uncredited -= forgotten
+        self._computed = {number: result for number, result in self._computed.items() if number not in forgotten}
+        self._unreported = [number for number in self._unreported if number not in forgotten]
+        self._sums = {
+            number: local_sum for number, local_sum in self._sums.items() if not local_sum.microbatches & forgotten
+        }
 
     def end(self) -> None:
         """Release its rows."""
-        if handles := tuple(t.handle for tensors in self._rows.values() for t in tensors or ()):
+        if handles := tuple(t.handle for tensors in self._examples.values() for t in tensors or ()):
             self._out.append(Release(handles=handles))
-        self._rows, self._begun = {}, set()
+        self._examples, self._begun = {}, set()
 
     # --- microbatches ---------------------------------------------------------------------------------------
 
-    def open(self) -> list[int]:
+    def pending(self) -> list[int]:
         """The microbatches that are wanted and have not begun."""
-        return [] if self.work is None else [number for number in self._wanted if number not in self._begun]
+        return [] if self.work is None else [number for number in self._assigned if number not in self._begun]
 
     def read(self, number: int, fetch: Callable[[m.Work, int, Callable[[tuple[TensorRef, ...]], None]], None]) -> None:
         """Get the rows of one of them, also while the weights are on their way."""
 
         def arrived(tensors: tuple[TensorRef, ...]) -> None:
-            if number in self._rows:
-                self._rows[number] = tensors
-                self._listener.go_on()
+            if number in self._examples:
+                self._examples[number] = tensors
+                self._listener.advance()
             else:
                 self._out.append(Release(handles=tuple(tensor.handle for tensor in tensors)))
 
-        if number not in self._rows and self.work is not None:
-            self._rows[number] = None
+        if number not in self._examples and self.work is not None:
+            self._examples[number] = None
             fetch(self.work, number, arrived)
 
-    def compute(self, process: Process, work: m.Work, threads: int) -> bool:
+    def compute(self, process: ModelProcess, work: m.Work, threads: int) -> bool:
         """Begin what is possible. ``True`` = that was everything."""
-        for number in self.open():
-            rows = self._rows.get(number)
-            if rows is None or not process.free(threads):
+        for number in self.pending():
+            rows = self._examples.get(number)
+            if rows is None or not process.has_capacity(threads):
                 return False
-            del self._rows[number]
+            del self._examples[number]
             self._begin(process, work, number, rows)
         return True
 
-    def _begin(self, process: Process, work: m.Work, number: int, rows: tuple[TensorRef, ...]) -> None:
+    def _begin(self, process: ModelProcess, work: m.Work, number: int, rows: tuple[TensorRef, ...]) -> None:
         self._begun.add(number)
         self._hashes[number] = tuple(Sha256(column.digest or "") for column in rows)
         if self._identity is not None:
@@ -187,10 +189,10 @@ class Round:
                     finite=result.finite,
                     seconds=result.seconds,
                 )
-                self._untold.append(number)
+                self._unreported.append(number)
                 if result.finite and all(map(math.isfinite, result.losses)):
-                    self._apart.add(number)
-            self._listener.go_on(report=new and len(self._computed) == len(self._begun) and not self._rows)
+                    self._uncredited.add(number)
+            self._listener.advance(report=new and len(self._computed) == len(self._begun) and not self._examples)
 
         task = tasks.Microbatch(step=self.step, microbatch=number, columns=rows, valid_targets=self._valid(work))
         process.run(task).ask(finished)
@@ -202,30 +204,30 @@ class Round:
 
     # --- sums -----------------------------------------------------------------------------------------------
 
-    def add(self, process: Process, work: m.Work) -> None:
+    def add(self, process: ModelProcess, work: m.Work) -> None:
         """Add the gradients that the owner credits, and write the sums that it wants."""
         # Others have got the credit for what was repeated here.
-        self.forget(process, self._apart.difference(self._wanted))
-        for number, found in list(self._sums.items()):
+        self.forget(process, self._uncredited.difference(self._assigned))
+        for number, local_sum in list(self._sums.items()):
             if number >= work.sum:
                 continue
             if number not in work.deliver:
-                self.forget(process, found.microbatches)
-            elif not found.written:
-                found.written = True
-                self._flows.start(self._write(process, work, found))
-        if credited := sorted(self._apart.intersection(self._credited)):
-            self._apart.difference_update(credited)
-            self._sums.setdefault(work.sum, _Sum()).microbatches.update(credited)
+                self.forget(process, local_sum.microbatches)
+            elif not local_sum.written:
+                local_sum.written = True
+                self._flows.start(self._write(process, work, local_sum))
+        if credited := sorted(self._uncredited.intersection(self._credited)):
+            self._uncredited.difference_update(credited)
+            self._sums.setdefault(work.sum, _LocalSum()).microbatches.update(credited)
             process.run(tasks.Credit(step=self.step, microbatches=tuple(credited))).ask(lambda credited: None)
 
-    async def _write(self, process: Process, work: m.Work, found: _Sum) -> None:
-        numbers = sorted(found.microbatches)
+    async def _write(self, process: ModelProcess, work: m.Work, local_sum: _LocalSum) -> None:
+        numbers = sorted(local_sum.microbatches)
         rows, losses = tuple(self._hashes[n] for n in numbers), tuple(self._computed[n].losses for n in numbers)
         squares, identity = tuple(signable(self._computed[n].squares) for n in numbers), self._identity
         task = tasks.WriteSum(step=work.step, slices=work.slices, digests=identity is not None)
         written: tasks.Sliced = await process.run(task)
-        found.slices = self._exchange.written(work.step, written.slices)
+        local_sum.slices = self._exchange.written(work.step, written.slices)
         if identity is not None:
             receipt = SumReceipt(
                 peer=identity.peer,
@@ -240,5 +242,5 @@ class Round:
                 squares=squares,
                 digests=written.digests,
             )
-            found.receipt = (identity.sign(SUM, receipt.to_bytes()),)
-        self._listener.go_on(report=True)
+            local_sum.receipt = (identity.sign(SUM, receipt.to_bytes()),)
+        self._listener.advance(report=True)

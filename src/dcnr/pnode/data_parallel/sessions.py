@@ -15,21 +15,21 @@ from dcnr.machine import (
     Send,
 )
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.contributor import Contributor
-from dcnr.pnode.data_parallel.local_step import Identity
-from dcnr.pnode.data_parallel.worker_process import Process, Processes
+from dcnr.pnode.data_parallel.contributor import ContributorSession
+from dcnr.pnode.data_parallel.local_step import SumSigner
+from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.fence import Fence
 from dcnr.pnode.jobs import Ids
 from dcnr.protocol import messages as m
 
 
-class Contributors(dict[SessionId, Contributor]):
+class ContributorSessions(dict[SessionId, ContributorSession]):
     """Those of this PNode."""
 
     def __init__(
         self,
         *,
-        processes: Processes,
+        processes: ModelProcessManager,
         ids: Ids,
         limits: Limits,
         out: list[Effect],
@@ -37,7 +37,7 @@ class Contributors(dict[SessionId, Contributor]):
         fence: Fence,
         free_bytes: Callable[[], int],
         forbids: Callable[[NetworkId, DatasetId], str],
-        identity: Identity | None,
+        identity: SumSigner | None,
     ) -> None:
         """``flows``: of the PNode, which lists those here. ``free_bytes``: memory that nobody has reserved. ``forbids``: why the charter does
         not allow to contribute to a session."""
@@ -64,7 +64,7 @@ class Contributors(dict[SessionId, Contributor]):
         self.pop(session, None)
         missing = 0
         try:
-            found = Contributor(
+            contributor = ContributorSession(
                 ticket,
                 processes=self._processes,
                 ids=self._ids,
@@ -77,11 +77,11 @@ class Contributors(dict[SessionId, Contributor]):
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the ticket cannot be used: {error}"
         else:
-            missing = max(found.fit(self._free_bytes()), 0)
-            reason = "" if found.updates else away
-            reason = reason or self._forbids(found.record.network, found.record.dataset)
+            missing = max(contributor.fit(self._free_bytes()), 0)
+            reason = "" if contributor.updates else away
+            reason = reason or self._forbids(contributor.record.network, contributor.record.dataset)
             if not reason and missing:
-                reason = f"needs {found.reserved_bytes} bytes, {found.reserved_bytes - missing} are free"
+                reason = f"needs {contributor.reserved_bytes} bytes, {contributor.reserved_bytes - missing} are free"
                 reason += f"; {self._processes.group.advice()}"
         if reason:
             refusal = m.Contribution(
@@ -97,81 +97,85 @@ class Contributors(dict[SessionId, Contributor]):
             )
             self._out.append(Send(peer=ticket.owner, message=refusal))
             return
-        self[session] = found
-        found.renew(ticket)
+        self[session] = contributor
+        contributor.renew(ticket)
 
     def work(self, message: m.Work) -> None:
-        found = self.get(message.session)
-        if found is not None and found.ticket.epoch == message.epoch:
-            found.work(message)
+        contributor = self.get(message.session)
+        if contributor is not None and contributor.ticket.epoch == message.epoch:
+            contributor.work(message)
 
     def exchange(self, peer: PeerId, message: m.Exchange) -> None:
-        found, process = self.get(message.session), self._processes.current
+        contributor, process = self.get(message.session), self._processes.current
         if self._fence.refuses(peer, message.session, message.epoch):
             return
         if message.unused and process is not None and process.session == message.session:
             self._out.append(Delete(session=tasks.shared(message.session), objects=message.unused))
         if (
-            found is not None
-            and not found.refusal
-            and (found.ticket.owner, found.ticket.epoch) == (peer, message.epoch)
+            contributor is not None
+            and not contributor.refusal
+            and (contributor.ticket.owner, contributor.ticket.epoch) == (peer, message.epoch)
         ):
-            found.exchanging.follow(message)
+            contributor.shard_exchange.follow(message)
 
     def withdraw(self, message: m.Withdraw) -> None:
-        found = self.get(message.session)
-        if found is not None and found.ticket.epoch <= message.epoch and found.ticket.instance < message.before:
+        contributor = self.get(message.session)
+        if (
+            contributor is not None
+            and contributor.ticket.epoch <= message.epoch
+            and contributor.ticket.instance < message.before
+        ):
             del self[message.session]
-            found.end()
+            contributor.end()
 
     def make_room(self) -> int:
         """Something else needs the memory of this PNode. Returns how much becomes free."""
         freed = 0
-        for found in self.values():
-            if not found.refusal and found.reserved_bytes:
-                freed += found.reserved_bytes
-                found.end("this machine needs its memory for something else")
+        for contributor in self.values():
+            if not contributor.refusal and contributor.reserved_bytes:
+                freed += contributor.reserved_bytes
+                contributor.end("this machine needs its memory for something else")
         return freed
 
-    def process_changed(self, process: Process) -> None:
-        if (found := self.get(process.session)) is not None:
-            found.go_on()
+    def process_changed(self, process: ModelProcess) -> None:
+        if (contributor := self.get(process.session)) is not None:
+            contributor.advance()
 
-    def process_lost(self, process: Process, reason: str) -> None:
-        if (found := self.get(process.session)) is not None:
-            found.lost(reason)
+    def process_lost(self, process: ModelProcess, reason: str) -> None:
+        if (contributor := self.get(process.session)) is not None:
+            contributor.lost(reason)
 
     def link_up(self, peer: PeerId) -> None:
-        for found in self.values():
-            if found.ticket.owner == peer and not found.refusal:
-                found.renew(found.ticket)
+        for contributor in self.values():
+            if contributor.ticket.owner == peer and not contributor.refusal:
+                contributor.renew(contributor.ticket)
 
     def reserved_bytes(self) -> int:
-        return sum(found.reserved_bytes for found in self.values() if not found.refusal)
+        return sum(contributor.reserved_bytes for contributor in self.values() if not contributor.refusal)
 
     def progress(self) -> Iterator[m.Progress]:
         """For heartbeats, so that an owner which does not know of a contributor can withdraw the session."""
-        for found in self.values():
+        for contributor in self.values():
             yield m.Progress(
-                session=found.ticket.session,
-                epoch=found.ticket.epoch,
-                tasks_done=found.computed,
+                session=contributor.ticket.session,
+                epoch=contributor.ticket.epoch,
+                tasks_done=contributor.computed,
                 task_age_s=0.0,
                 task_usual_s=0.0,
-                owner=found.ticket.owner,
+                owner=contributor.ticket.owner,
                 reserved_bytes=0,  # Hosts come first, so for them the memory is free.
             )
 
     def deadline(self) -> list[Instant | None]:
-        return [found.tell_at for found in self.values()]
+        return [contributor.report_at for contributor in self.values()]
 
     def time_passed(self, now: Instant, away: str) -> None:
         """``away``: why this PNode hands over what it does; '' = it does not. Contributors just end, because that costs the others nothing.
         Who updates the model goes on until it has another place."""
-        for session, found in list(self.items()):
-            if away and not found.refusal and not found.updates:
-                found.end(away)
-            if found.refusal:
+        for session, contributor in list(self.items()):
+            if away and not contributor.refusal and not contributor.updates:
+                contributor.end(away)
+            if contributor.refusal:
                 del self[session]
             else:
-                found.time_passed(now)
+                contributor.time_passed(now)

@@ -15,18 +15,18 @@ from dcnr.machine import HUNG, Admit, Delete, Download, Effect, Handle, Obtain
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.exchange import as_slices, discard_received, release
-from dcnr.pnode.data_parallel.group import Cut
-from dcnr.pnode.data_parallel.worker_process import Process, Processes
+from dcnr.pnode.data_parallel.exchange import as_shards, discard_received, release_shards
+from dcnr.pnode.data_parallel.group import GroupPartition
+from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.host import Host
-from dcnr.pnode.hosting.loading import Loading
-from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.hosting.loading import StateLoader
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches
 
 
-class ModelLoading(Loading):
+class UpdaterStateLoader(StateLoader):
     """Gets the states of all VNodes into the home. ``open`` is called when they are there."""
 
     def __init__(self, host: Assignment, receipts: Receipts, open: Callable[[], None]) -> None:
@@ -49,12 +49,12 @@ class ModelLoading(Loading):
             self._open()
 
 
-class ModelSnapshots(Snapshots):
+class UpdaterSnapshots(SnapshotWriter):
     """The process writes the objects."""
 
-    process: Process
+    process: ModelProcess
 
-    def inherit(self, before: Snapshots) -> None:
+    def inherit(self, before: SnapshotWriter) -> None:
         super().inherit(before)
         self._delete_since(before.objects())
 
@@ -77,21 +77,21 @@ class ModelSnapshots(Snapshots):
 class UpdaterHost(Host):
     """The host of data-parallel training: holds the whole model and its optimizer state, and runs the optimizer step."""
 
-    processes: Processes
+    processes: ModelProcessManager
 
     def __post_init__(self) -> None:
         other = self.processes.current
         if other is not None and other.updates and other.session != self.tickets.session:
             raise Refused(f"this machine updates the model of session {other.session[:12]} already")
         super().__post_init__()
-        self.snapshots = self._snapshots = ModelSnapshots(self, self.receipts)
-        self.loading = ModelLoading(self, self.receipts, lambda: self.flows.start(self._open()))
+        self.snapshots = self._snapshots = UpdaterSnapshots(self, self.receipts)
+        self.loading = UpdaterStateLoader(self, self.receipts, lambda: self.flows.start(self._open()))
         self._transferring = self.loading, self.snapshots
-        self._cut: Cut | None = None
+        self._cut: GroupPartition | None = None
         """Partition of the model, if a group holds it."""
-        self._process: Process | None = None
+        self._process: ModelProcess | None = None
         self._shared = tasks.shared(self.session)
-        self._wanted: m.Gather | None = None
+        self._request: m.Gather | None = None
         self._gathering = False
         self._published: dict[int, m.Published] = {}
         """The most recently published weights, by step. Other PNodes may still need their objects."""
@@ -129,7 +129,9 @@ class UpdaterHost(Host):
 
     def _owner_changed(self, message: m.Adopt) -> None:
         super()._owner_changed(message)
-        if not self._gathering and self._wanted is None:  # A step that the previous owner ordered still needs its sums.
+        if (
+            not self._gathering and self._request is None
+        ):  # A step that the previous owner ordered still needs its sums.
             self.out.append(discard_received(self.session))
 
     def replaced_by(self, ticket: m.Contribute) -> bool:
@@ -162,61 +164,63 @@ class UpdaterHost(Host):
         )
         step = tickets.base_step
         self._published[step] = replace(self._message(step, opened.version), earlier=opened.earlier)
-        process.has(opened.version, step, opened.earlier)
+        process.set_weights(opened.version, step, opened.earlier)
         for vnode, state in self.states.items():
             state.elsewhere = True
             self._snapshots.loaded(vnode)
-        self._go_on()
+        self._advance()
 
     def gather(self, message: m.Gather) -> None:
         """A repetition is answered again."""
-        self._wanted = message
-        self._go_on()
+        self._request = message
+        self._advance()
 
-    def _go_on(self) -> None:
-        process, wanted = self._process, self._wanted
-        if process is None or not process.version or wanted is None or self._gathering:
+    def _advance(self) -> None:
+        process, request = self._process, self._request
+        if process is None or not process.version or request is None or self._gathering:
             return
-        self._wanted = None
-        known = self._published.get(wanted.step)
+        self._request = None
+        known = self._published.get(request.step)
         complete = known is not None and any(weights.complete for weights in known.weights)
-        if known is not None and (complete or not wanted.complete or wanted.step != process.step):
-            self.report(wanted.step, known)
-        elif wanted.step in (process.step, process.step + 1):
+        if known is not None and (complete or not request.complete or request.step != process.step):
+            self.report(request.step, known)
+        elif request.step in (process.step, process.step + 1):
             self._gathering = True
-            self.flows.start(self._gather(process, wanted))
+            self.flows.start(self._gather(process, request))
 
-    async def _gather(self, process: Process, wanted: m.Gather) -> None:
-        step = wanted.step
-        published = await self._update(process, wanted) if step > process.step else self._published[step]
-        if wanted.complete and published.version:
-            written: tasks.Sliced = await process.run(tasks.WriteWeights(slices=wanted.slices))
-            weights = m.Weights(step=step, version=published.version, before="", slices=as_slices(written.slices))
+    async def _gather(self, process: ModelProcess, request: m.Gather) -> None:
+        step = request.step
+        published = await self._optimizer_step(process, request) if step > process.step else self._published[step]
+        if request.complete and published.version:
+            written: tasks.Sliced = await process.run(tasks.WriteWeights(slices=request.slices))
+            weights = m.Weights(step=step, version=published.version, before="", slices=as_shards(written.slices))
             published = replace(published, weights=(*published.weights, weights))
         self._published[step] = published
         self.report(step, published)
         self._gathering = False
-        self._go_on()
+        self._advance()
 
     def _message(self, step: int, version: str) -> m.Published:
         return m.Published(session=self.session, instance=self.instance, step=step, version=version, weights=())
 
-    async def _update(self, process: Process, wanted: m.Gather) -> m.Published:
-        step = wanted.step
+    async def _optimizer_step(self, process: ModelProcess, request: m.Gather) -> m.Published:
+        step = request.step
         self._discard()
-        for each in wanted.summands:
-            found = microbatches(each.microbatches, self.recipe.microbatches) or ()
+        for each in request.summands:
+            numbers = microbatches(each.microbatches, self.recipe.microbatches) or ()
             await process.run(
-                tasks.AddSum(step=step, slice=each.slice, slices=wanted.slices, sha256=each.sha256, microbatches=found)
+                tasks.AddSum(
+                    step=step, slice=each.slice, slices=request.slices, sha256=each.sha256, microbatches=numbers
+                )
             )
         changing = [vnode for vnode, state in self.states.items() if state.updates]
         await self._snapshots.wait_for_copies(changing)
-        done: tasks.ModelUpdated = await process.change(tasks.UpdateModel(step=step, slices=wanted.slices))
+        done: tasks.ModelUpdated = await process.change(tasks.UpdateModel(step=step, slices=request.slices))
         for vnode in changing:
             self.states[vnode].version = step
         published = replace(
             self._message(step, ""),
-            loss=wanted.loss,
+            loss=request.loss,
             grad_scale=done.grad_scale,
             not_finite=done.not_finite,
             metrics=tuple(m.MetricValue(name=name, value=value) for name, value in done.metrics),
@@ -225,9 +229,9 @@ class UpdaterHost(Host):
         if done.not_finite:
             return published  # The owner decides, and nothing more is computed with these weights.
         weights = m.Weights(
-            step=step, version=done.version, before=process.version, slices=as_slices(done.update.slices)
+            step=step, version=done.version, before=process.version, slices=as_shards(done.update.slices)
         )
-        process.has(done.version, step)
+        process.set_weights(done.version, step)
         self._snapshots.updated(step, changing)
         return replace(published, version=done.version, earlier=process.earlier, weights=(weights,))
 
@@ -240,6 +244,6 @@ class UpdaterHost(Host):
     def retire(self) -> None:
         super().retire()
         if self._process is not None:
-            self.out += release(self.session)
+            self.out += release_shards(self.session)
             if self.processes.current is self._process:
                 self.processes.end()

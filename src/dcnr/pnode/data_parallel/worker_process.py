@@ -12,7 +12,7 @@ from dcnr.flow import Asked
 from dcnr.ids import SessionId
 from dcnr.machine import HUNG, Compute, Computed, ComputeFailed, Effect, Member, Release
 from dcnr.pnode.data_parallel import tasks
-from dcnr.pnode.data_parallel.group import Cut, Group
+from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
 from dcnr.pnode.jobs import Ids
 
 WORKER = 1
@@ -21,22 +21,30 @@ Restarted = Callable[[SessionId, str], None]
 """Hears that a worker process is replaced: for which session ('' = none), and why."""
 
 
-class User(Protocol):
+class ProcessListener(Protocol):
     """Who uses the process."""
 
-    def process_changed(self, process: Process) -> None:
+    def process_changed(self, process: ModelProcess) -> None:
         """It has other weights."""
         ...
 
-    def process_lost(self, process: Process, reason: str) -> None:
+    def process_lost(self, process: ModelProcess, reason: str) -> None:
         """It has ended, and with it everything that it had. ``reason``: what has failed; '' = somebody else needs it."""
         ...
 
 
-class Process:
+class ModelProcess:
     """The process, for one session."""
 
-    def __init__(self, session: SessionId, *, updates: bool, delay: int, cut: Cut | None, processes: Processes) -> None:
+    def __init__(
+        self,
+        session: SessionId,
+        *,
+        updates: bool,
+        delay: int,
+        cut: GroupPartition | None,
+        processes: ModelProcessManager,
+    ) -> None:
         """``updates``: it also has the optimizer. ``delay``: of the recipe. ``cut``: if a group holds the model."""
         self.cut = cut
         self.session = session
@@ -62,7 +70,7 @@ class Process:
         :class:`~dcnr.pnode.data_parallel.tasks.AddSlices`, which changes nothing, it is the reason then."""
         return Asked(lambda then: self._processes.submit(self, task, then))
 
-    def free(self, threads: int) -> bool:
+    def has_capacity(self, threads: int) -> bool:
         """Whether another microbatch may be passed to it, so that ``threads`` compute: one waits, so that none waits for the event loop."""
         return not self.ended and self.computing <= threads
 
@@ -81,7 +89,7 @@ class Process:
             self.columns = result.columns
         return result
 
-    def has(self, version: str, step: int, earlier: str | None = None) -> None:
+    def set_weights(self, version: str, step: int, earlier: str | None = None) -> None:
         """It has these weights. ``earlier``: if it has opened them."""
         self.earlier = (earlier or self.version) if self.delay else version
         self.version, self.step, self._changing = version, step, 0
@@ -93,30 +101,32 @@ class Process:
         return not max(self.step, self._changing) < step <= self.step + 1 + self.delay
 
 
-class Processes:
+class ModelProcessManager:
     """Gives the process to one session after the other. Effects are appended to ``out``."""
 
     def __init__(
-        self, threads: int, group: Group, ids: Ids, out: list[Effect], restarted: Restarted = lambda *_: None
+        self, threads: int, group: MachineGroup, ids: Ids, out: list[Effect], restarted: Restarted = lambda *_: None
     ) -> None:
         self.group = group
         self._restarted = restarted
         self.threads = threads
         """Number of microbatches that it can compute side by side."""
-        self.current: Process | None = None
-        self.users: tuple[User, ...] = ()
+        self.current: ModelProcess | None = None
+        self.users: tuple[ProcessListener, ...] = ()
         self._ids = ids
         self._out = out
-        self._tasks: dict[int, tuple[Process | None, tasks.Task, Callable[[Any], None]]] = {}
+        self._tasks: dict[int, tuple[ModelProcess | None, tasks.Task, Callable[[Any], None]]] = {}
         self._tasks_sent = False
         """Since it was closed."""
         self._closing = False
-        self._held: list[tuple[Process, tasks.Task, Callable[[Any], None]]] = []
+        self._held: list[tuple[ModelProcess, tasks.Task, Callable[[Any], None]]] = []
         """Tasks that wait until it is closed."""
 
-    def begin(self, session: SessionId, *, updates: bool, delay: int = 0, cut: Cut | None = None) -> Process:
+    def begin(
+        self, session: SessionId, *, updates: bool, delay: int = 0, cut: GroupPartition | None = None
+    ) -> ModelProcess:
         """Give it to a session, whose first task is :class:`~dcnr.pnode.data_parallel.tasks.Open`. Who has it loses everything."""
-        before, process = self.current, Process(session, updates=updates, delay=delay, cut=cut, processes=self)
+        before, process = self.current, ModelProcess(session, updates=updates, delay=delay, cut=cut, processes=self)
         self.current = process
         # Microbatches do not wait for other tasks, so one of another session could begin after the model of this one is open.
         if any(each and each.computing and each.session != session for each, _, _ in self._tasks.values()):
@@ -125,7 +135,7 @@ class Processes:
         return process
 
     def end(self, reason: str = "") -> None:
-        """``reason``: see :meth:`User.process_lost`."""
+        """``reason``: see :meth:`ProcessListener.process_lost`."""
         process, self.current = self.current, None
         if process is not None and reason.startswith((HUNG, tasks.MEMBER_LOST)):
             self._restarted(process.session, reason)
@@ -143,13 +153,13 @@ class Processes:
             self._closing = True
             self._send(tasks.Close(), None, lambda closed: None)
 
-    def _lose(self, process: Process | None, reason: str) -> None:
+    def _lose(self, process: ModelProcess | None, reason: str) -> None:
         if process is not None:
             process.ended = True
             for user in self.users:
                 user.process_lost(process, reason)
 
-    def submit(self, process: Process, task: tasks.Task, then: Callable[[Any], None]) -> None:
+    def submit(self, process: ModelProcess, task: tasks.Task, then: Callable[[Any], None]) -> None:
         """Takes over the references to the rows of a microbatch."""
         if not process.ended:
             process.computing += isinstance(task, tasks.Microbatch)
@@ -159,7 +169,7 @@ class Processes:
                 self._tasks_sent = True
                 self._send(task, process, then)
 
-    def _send(self, task: tasks.Task, process: Process | None, then: Callable[[Any], None]) -> None:
+    def _send(self, task: tasks.Task, process: ModelProcess | None, then: Callable[[Any], None]) -> None:
         number = self._ids.next()
         self._tasks[number] = process, task, then
         self._out.append(Compute(task=number, worker=WORKER, what=task))

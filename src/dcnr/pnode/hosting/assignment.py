@@ -16,8 +16,8 @@ from dcnr.ids import AUDIT, Incarnation, PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import Effect, Handle, TensorRef
 from dcnr.model.network import Network
 from dcnr.pnode import tasks
-from dcnr.pnode.hosting.reports import Reports
-from dcnr.pnode.jobs import Ids, Job, State
+from dcnr.pnode.hosting.reports import ReportSender
+from dcnr.pnode.jobs import HostedState, Ids, Job
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 from dcnr.session.rows import RowOrder
@@ -70,7 +70,7 @@ class Assignment:
         if missing := sorted({v for v in needed if v not in refs}):
             raise ValueError(f"the ticket has no state for {', '.join(missing)}")
         self.states = {
-            v: State(
+            v: HostedState(
                 ref=refs[v],
                 updates=bool(self.network.uses(v)) and not self.serving,
                 version=tickets.base_step,
@@ -80,7 +80,7 @@ class Assignment:
         }
         self.begins_after = 0 if self.serving else tickets.base_step
         """The step before the first. What is served begins with step 1, whatever the step of its checkpoint."""
-        self.reports = Reports(self, self.begins_after)
+        self.reports = ReportSender(self, self.begins_after)
         self._jobs: list[tuple[int, int, int, int, Job]] = []
         self._job_count = 0
 
@@ -119,7 +119,7 @@ class Assignment:
     # --- the owner ------------------------------------------------------------------------------------------
 
     def report(self, step: int, message: m.Message, *, waits: bool = False) -> None:
-        """See :meth:`Reports.send`."""
+        """See :meth:`ReportSender.send`."""
         self.reports.send(step, message, waits=waits)
 
     def fail(self, vnode: VNodeId, step: int, microbatch: int, cause: str, reason: str) -> None:

@@ -12,8 +12,8 @@ from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent,
 from dcnr.model.memory import memory
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
-from dcnr.pnode.hosting.loading import Loading
-from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.hosting.loading import StateLoader
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
 
@@ -21,8 +21,8 @@ from dcnr.protocol import messages as m
 class Host(Assignment):
     """Hosts one session's VNodes on this PNode. Subclasses set ``loading`` and ``snapshots``, and extend the methods."""
 
-    loading: Loading
-    snapshots: Snapshots
+    loading: StateLoader
+    snapshots: SnapshotWriter
     _transferring: tuple[Any, ...]
     """Components that start transfers. Each has ``owns`` and ``transfer_failed``."""
 

@@ -14,7 +14,7 @@ from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
 
 
-class Loading:
+class StateLoader:
     """See the module's docstring. ``loaded`` is called with each VNode whose state is here."""
 
     def __init__(self, host: Assignment, receipts: Receipts, loaded: Callable[[VNodeId], None]) -> None:

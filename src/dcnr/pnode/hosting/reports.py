@@ -34,7 +34,7 @@ def begins_with_updates(network: Network, segments: Sequence[Segment], recipe: R
     )
 
 
-class Reporting(Protocol):
+class ReportingHost(Protocol):
     """The interface of the host."""
 
     session: SessionId
@@ -46,10 +46,10 @@ class Reporting(Protocol):
     out: list[Effect]
 
 
-class Reports:
+class ReportSender:
     """See the module's docstring."""
 
-    def __init__(self, host: Reporting, base_step: int) -> None:
+    def __init__(self, host: ReportingHost, base_step: int) -> None:
         self.newest_step = base_step
         self._host = host
         self._kept: list[tuple[int, m.Message]] = []

@@ -18,16 +18,16 @@ from dcnr.session.tokens import EXPIRED
 
 
 @dataclass(slots=True, kw_only=True)
-class _Plan:
+class _PlannedSnapshot:
     step: int
     token: str
     waiting: set[VNodeId]
-    guard: m.Neighbour | None
+    holder: m.Neighbour | None
     """The PNode that also keeps the snapshot; ``None`` = it is uploaded to the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Object:
+class _SnapshotObject:
     """A snapshot that is being uploaded."""
 
     vnode: VNodeId
@@ -37,7 +37,7 @@ class _Object:
     token: str = ""
 
 
-class Snapshots:
+class SnapshotWriter:
     """See the module's docstring. At most one for the store and one for another PNode is planned.
 
     States are copied a few at a time (``Limits.copies_bytes``), the next ones when those have been written. If an update would
@@ -52,24 +52,24 @@ class Snapshots:
         """Messages by step that are repeated until they are answered."""
         self._host = host
         self._receipts = receipts
-        self._plans: dict[int, _Plan] = {}
+        self._plans: dict[int, _PlannedSnapshot] = {}
         self._copying: dict[int, int] = {}
         """VNodes, by step, whose copy is being made or written."""
         self._deferred: dict[int, list[VNodeId]] = {}
         """Copies that wait until those before them are written."""
         self._keeps: dict[int, tuple[VNodeId, int]] = {}
-        self._uploads: dict[int, _Object] = {}
+        self._uploads: dict[int, _SnapshotObject] = {}
         self._waiting_updates: list[Callable[[None], None]] = []
         self._kept = {base_step: {ref.sha256 for ref in host.tickets.states if ref.sha256}}
         """By step. The objects from which the states here were loaded are kept until a newer state is complete."""
         self._committed = base_step
-        self._marked = base_step
+        self._peer_snapshot_step = base_step
         self._settled: float = base_step if receipts.wanted else inf
         """States since this step are kept, because auditors may begin with them."""
-        self._unsent: list[_Object] = []
+        self._unsent: list[_SnapshotObject] = []
         """They wait for their turn or, after a change of the owner, until the new one requests the step."""
 
-    def inherit(self, before: Snapshots) -> None:
+    def inherit(self, before: SnapshotWriter) -> None:
         """Objects of the base from an earlier placement here, which other hosts may still read. They are kept as long as the
         base."""
         self._kept[self._committed] |= before._kept.get(self._committed, set())
@@ -84,29 +84,29 @@ class Snapshots:
         """Plan a snapshot after a step that is not yet open. Returns the reason of a refusal, or ''. ``base``: it may also be the step
         from which the host starts, if nothing has been loaded yet."""
         states, step = self._host.states, message.step
-        guard = message.guard[0] if message.guard else None
+        holder = message.guard[0] if message.guard else None
         known = self._plans.get(step)
         if known is not None:
-            if known.guard is None and guard is None:  # The token is renewed, or is that of a new owner.
+            if known.holder is None and holder is None:  # The token is renewed, or is that of a new owner.
                 known.token = message.token
                 self._upload_next()
             return ""
         if step in self.stored:
             return ""
-        if guard is not None and not guard.addresses:
-            return f"PNode {guard.peer} has no address"
+        if holder is not None and not holder.addresses:
+            return f"PNode {holder.peer} has no address"
         first = step + 1 if base else step
         late = [v for v, s in states.items() if s.updates and s.version >= first]
         if late and step < self._host.recipe.steps:
             return f"VNode {late[0]} is already at version {states[late[0]].version}"
         for other in self._plans.values():
-            if (other.guard is None) == (guard is None):
+            if (other.holder is None) == (holder is None):
                 return f"the snapshot of step {other.step} is not stored yet"
         # States that never change are in the store or follow from the seed, so another PNode need not keep them.
-        waiting = {v for v, s in states.items() if guard is None or s.updates}
+        waiting = {v for v, s in states.items() if holder is None or s.updates}
         if not waiting:
             return ""
-        self._plans[step] = _Plan(step=step, token=message.token, waiting=waiting, guard=guard)
+        self._plans[step] = _PlannedSnapshot(step=step, token=message.token, waiting=waiting, holder=holder)
         for vnode, state in states.items():
             if not state.updates:
                 self.loaded(vnode)
@@ -127,7 +127,7 @@ class Snapshots:
         """The mark of the step is complete."""
         self._forget(step)
         self.stored.pop(step, None)
-        self._marked = max(self._marked, step)
+        self._peer_snapshot_step = max(self._peer_snapshot_step, step)
         self._discard()
 
     def settled(self, step: int) -> None:
@@ -138,7 +138,7 @@ class Snapshots:
     def _discard(self) -> None:
         """Delete unused snapshots. Keep the newest commit or base, the newest complete mark, everything in progress, and what auditors
         may need."""
-        newest = min(max(self._committed, self._marked), self._settled)
+        newest = min(max(self._committed, self._peer_snapshot_step), self._settled)
         before = self.objects()
         self._kept = {
             s: shas
@@ -166,8 +166,10 @@ class Snapshots:
     def _forget(self, step: int) -> None:
         """Cancel a planned snapshot and its uploads, and let updates continue that waited for it."""
         self._plans.pop(step, None)
-        self._host.out.extend(StopUpload(id=id) for id, found in self._uploads.items() if found.step == step)
-        self._unsent = [found for found in self._unsent if found.step != step]
+        self._host.out.extend(
+            StopUpload(id=id) for id, state_object in self._uploads.items() if state_object.step == step
+        )
+        self._unsent = [state_object for state_object in self._unsent if state_object.step != step]
         self._deferred.pop(step, None)
         self._continue_updates()
 
@@ -175,11 +177,13 @@ class Snapshots:
         """The owner has changed: uploads wait for a token of the new one. Snapshots for other PNodes are dropped, because the
         new owner does not know them."""
         for plan in list(self._plans.values()):
-            if plan.guard is not None:
+            if plan.holder is not None:
                 self.abandoned(plan.step)
             else:
                 plan.token = ""
-                self._unsent += [found for found in self._uploads.values() if found.step == plan.step]
+                self._unsent += [
+                    state_object for state_object in self._uploads.values() if state_object.step == plan.step
+                ]
         self._uploads = {}
 
     def newest_step(self) -> int:
@@ -214,8 +218,8 @@ class Snapshots:
 
     def _continue_updates(self) -> None:
         waiting, self._waiting_updates = self._waiting_updates, []
-        for go_on in waiting:
-            go_on(None)
+        for resume in waiting:
+            resume(None)
 
     def hold_back(self, vnodes: Iterable[VNodeId]) -> bool:
         """Whether an update must wait, because the copy of a state waits for that of an older step.
@@ -292,7 +296,7 @@ class Snapshots:
         self._written(step)
         if step not in self._plans:
             return
-        self._unsent.append(_Object(vnode=vnode, step=step, sha256=sha256, size_bytes=size_bytes))
+        self._unsent.append(_SnapshotObject(vnode=vnode, step=step, sha256=sha256, size_bytes=size_bytes))
         self._upload_next()
 
     def _uploads_most(self) -> float:
@@ -300,53 +304,55 @@ class Snapshots:
         return inf
 
     def _upload_next(self) -> None:
-        for found in list(self._unsent):
-            running = sum(each.step == found.step for each in self._uploads.values())
-            if (plan := self._plans.get(found.step)) and plan.token and running < self._uploads_most():
-                self._unsent.remove(found)
-                self._upload(found, plan)
+        for state_object in list(self._unsent):
+            running = sum(each.step == state_object.step for each in self._uploads.values())
+            if (plan := self._plans.get(state_object.step)) and plan.token and running < self._uploads_most():
+                self._unsent.remove(state_object)
+                self._upload(state_object, plan)
 
-    def _upload(self, found: _Object, plan: _Plan) -> None:
+    def _upload(self, state_object: _SnapshotObject, plan: _PlannedSnapshot) -> None:
         host = self._host
         upload = host.ids.next()
-        self._uploads[upload] = replace(found, token=plan.token)
+        self._uploads[upload] = replace(state_object, token=plan.token)
         host.out.append(
             Upload(
                 id=upload,
-                peer=host.owner if plan.guard is None else plan.guard.peer,
+                peer=host.owner if plan.holder is None else plan.holder.peer,
                 session=host.session,
-                sha256=found.sha256,
-                size_bytes=found.size_bytes,
+                sha256=state_object.sha256,
+                size_bytes=state_object.size_bytes,
                 token=plan.token,
-                address="" if plan.guard is None else ",".join(plan.guard.addresses),
+                address="" if plan.holder is None else ",".join(plan.holder.addresses),
             )
         )
 
     def uploaded(self, id: int) -> None:
-        host, found = self._host, self._uploads.pop(id)
+        host, state_object = self._host, self._uploads.pop(id)
         self._upload_next()
-        if found.step not in self._plans:
+        if state_object.step not in self._plans:
             return
         message = m.Stored(
             session=host.session,
             instance=host.instance,
-            step=found.step,
-            vnode=found.vnode,
-            sha256=found.sha256,
-            size_bytes=found.size_bytes,
-            statement=self._receipts.stored(found.step, found.vnode, found.sha256),
+            step=state_object.step,
+            vnode=state_object.vnode,
+            sha256=state_object.sha256,
+            size_bytes=state_object.size_bytes,
+            statement=self._receipts.stored(state_object.step, state_object.vnode, state_object.sha256),
         )
-        stored = self.stored.setdefault(found.step, {})
-        stored[found.vnode] = message
+        stored = self.stored.setdefault(state_object.step, {})
+        stored[state_object.vnode] = message
         if host.auditing:  # An auditor that reports nothing for long is replaced.
             host.out.append(Send(peer=host.owner, message=message))
-        elif not self._is_storing(found.step):  # The owner needs all of them, and sent together they cost it less.
+        elif not self._is_storing(
+            state_object.step
+        ):  # The owner needs all of them, and sent together they cost it less.
             host.out.extend(Send(peer=host.owner, message=each) for each in stored.values())
 
     def _is_storing(self, step: int) -> bool:
         """Whether more states of this step are to be stored."""
         ahead = bool(self._plans[step].waiting) or step in self._deferred or step in self._copying
-        return ahead or any(found.step == step for found in (*self._uploads.values(), *self._unsent))
+        return ahead or any(state_object.step == step for state_object in (*self._uploads.values(), *self._unsent))
 
     def transfer_failed(self, id: int, reason: str) -> None:
         host = self._host
@@ -354,10 +360,10 @@ class Snapshots:
         if written:
             vnode, step = self._keeps.pop(id)
         else:
-            found = self._uploads.pop(id)
-            vnode, step = found.vnode, found.step
-            if EXPIRED in reason and (plan := self._plans.get(step)) is not None and plan.token != found.token:
-                self._upload(found, plan)
+            state_object = self._uploads.pop(id)
+            vnode, step = state_object.vnode, state_object.step
+            if EXPIRED in reason and (plan := self._plans.get(step)) is not None and plan.token != state_object.token:
+                self._upload(state_object, plan)
                 return
         planned = step in self._plans
         if planned:

@@ -16,18 +16,18 @@ from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING
 from dcnr.pnode.authority import Authority
-from dcnr.pnode.data_parallel.sessions import Contributors
+from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.data_parallel.tasks import shared
 from dcnr.pnode.data_parallel.updater import UpdaterHost
-from dcnr.pnode.data_parallel.worker_process import Process, Processes
+from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.fence import Fence
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.pnode.hosting.host import Host
-from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import Ids
-from dcnr.pnode.links import Links
+from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.host import PipelineHost
-from dcnr.pnode.worker import Worker
+from dcnr.pnode.worker import ComputeQueue
 from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
 from dcnr.session.log import Entry, Kind
@@ -47,12 +47,12 @@ class Hosts(dict[SessionId, Host]):
         out: list[Effect],
         ids: Ids,
         sign: Sign | None,
-        worker: Worker,
-        links: Links,
+        worker: ComputeQueue,
+        links: LinkManager,
         fence: Fence,
         authority: Authority,
         flows: Flows,
-        processes: Processes,
+        processes: ModelProcessManager,
     ) -> None:
         """``flows``: of the PNode, which lists those of its hosts."""
         super().__init__()
@@ -75,13 +75,13 @@ class Hosts(dict[SessionId, Host]):
         self._fence = fence
         self._authority = authority
         self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
-        self._guarded: dict[SessionId, Epoch] = {}
+        self._replicas_held: dict[SessionId, Epoch] = {}
         """Sessions of which this PNode keeps states for others, and the owner that requested it."""
-        self._former: dict[SessionId, Snapshots] = {}
+        self._former: dict[SessionId, SnapshotWriter] = {}
         """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
         self.serving_bytes = 0
         """Memory of models for which this PNode answers questions."""
-        self.contributors: Contributors | None = None
+        self.contributors: ContributorSessions | None = None
 
     def commanded(self, peer: PeerId, session: SessionId, epoch: Epoch, instance: int | None = None) -> Host | None:
         """The accepted host that a command is for. Answers a command of an older epoch with ``StaleEpoch``."""
@@ -103,10 +103,10 @@ class Hosts(dict[SessionId, Host]):
 
     # --- the process of a session that others contribute to --------------------------------------------------
 
-    def process_changed(self, process: Process) -> None:
+    def process_changed(self, process: ModelProcess) -> None:
         """The host has changed it itself."""
 
-    def process_lost(self, process: Process, reason: str) -> None:
+    def process_lost(self, process: ModelProcess, reason: str) -> None:
         if (host := self.get(process.session)) is not None:
             host.process_lost(process, reason)
 
@@ -278,7 +278,7 @@ class Hosts(dict[SessionId, Host]):
     def void(self, orchestrators: Collection[str]) -> None:
         """The community has no other orchestrators than these. What a removed one has fenced is free again."""
         for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
-            self._guarded.pop(session, None)
+            self._replicas_held.pop(session, None)
             if (host := self.get(session)) is not None:
                 self.drop(host)
 
@@ -295,7 +295,7 @@ class Hosts(dict[SessionId, Host]):
             # The session has ended: delete its snapshots, also those of an earlier host.
             self._out += [Discard(session=session, keep=()), Settle(session=session)]
         if message.forget_snapshots and _is_name(session):
-            self._guarded.pop(session, None)
+            self._replicas_held.pop(session, None)
             self._out += [
                 Admit(session=session, token=""),
                 Discard(session=session, keep=(), guarded=True),
@@ -310,11 +310,11 @@ class Hosts(dict[SessionId, Host]):
     def newest(self, session: SessionId) -> int:
         """The index of the newest entry of a session's log that this PNode has heard of."""
         fence = self._fence.get(session)
-        return max(self._guarded.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
+        return max(self._replicas_held.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
 
     def purge(self, session: SessionId) -> None:
         """Delete all files of a session that is not hosted here, and accept no more of them. Its fence stays."""
-        self._guarded.pop(session, None)
+        self._replicas_held.pop(session, None)
         self._out += [
             Admit(session=session, token=""),
             Discard(session=session, keep=()),
@@ -374,8 +374,8 @@ class Hosts(dict[SessionId, Host]):
             or self._fence.refuses(peer, session, epoch)
         ):
             return
-        if epoch >= self._guarded.get(session, epoch):
-            self._guarded[session] = epoch
+        if epoch >= self._replicas_held.get(session, epoch):
+            self._replicas_held[session] = epoch
             self._out.append(Admit(session=session, token=message.token))
 
     def marked(self, peer: PeerId, message: m.Marked) -> None:
@@ -383,7 +383,7 @@ class Hosts(dict[SessionId, Host]):
         session, epoch = message.session, message.epoch
         if peer not in self._links.orchestrators() or self._fence.refuses(peer, session, epoch):
             return
-        if self._guarded.get(session) == epoch:
+        if self._replicas_held.get(session) == epoch:
             self._out.append(Discard(session=session, keep=message.keep, guarded=True))
         if (host := self.commanded(peer, session, epoch)) is not None:
             host.obey(peer, message)

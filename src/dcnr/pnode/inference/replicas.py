@@ -17,7 +17,7 @@ from dcnr.model.memory import mb
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.links import Links
+from dcnr.pnode.links import LinkManager
 from dcnr.protocol import messages as m
 
 _NOT_NEEDED = "no orchestrator needs it any more"
@@ -56,7 +56,7 @@ class Servings:
         self,
         peer: PeerId,
         hosts: Hosts,
-        links: Links,
+        links: LinkManager,
         limits: Limits,
         out: list[Effect],
         announce: Callable[[], None],

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Handle, Settle
-from dcnr.pnode.audit.anomalies import Watch
-from dcnr.pnode.audit.evidence import Exhibits
-from dcnr.pnode.audit.tolerance_check import Comparisons
+from dcnr.pnode.audit.anomalies import AnomalyDetector
+from dcnr.pnode.audit.evidence import EvidenceUploader
+from dcnr.pnode.audit.tolerance_check import TensorComparer
 from dcnr.pnode.hosting.host import Host
-from dcnr.pnode.hosting.loading import Loading
-from dcnr.pnode.hosting.snapshots import Snapshots
-from dcnr.pnode.pipeline.inputs import Inputs
-from dcnr.pnode.pipeline.optimizer_step import Updates
-from dcnr.pnode.pipeline.stage import Pipeline
+from dcnr.pnode.hosting.loading import StateLoader
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
+from dcnr.pnode.pipeline.inputs import InputFetcher
+from dcnr.pnode.pipeline.optimizer_step import OptimizerStep
+from dcnr.pnode.pipeline.stage import StageScheduler
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import ways
 
@@ -24,41 +24,43 @@ class PipelineHost(Host):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.comparisons = Comparisons(self)
+        self.comparisons = TensorComparer(self)
         watched = ways(self.me, self.all_segments)[0] if self.receipts.wanted and not self.auditing else ()
-        self.watch = Watch(self, watched, self.recipe.microbatches)
-        self.snapshots = Snapshots(self, self.receipts)
-        self.loading = Loading(self, self.receipts, self._loaded)
-        self.exhibits = Exhibits(self, self.snapshots)
-        self.updates = Updates(self, self.receipts, self.snapshots, self.watch, lambda: self.pipeline.run_possible())
-        self.pipeline: Pipeline = Pipeline(
-            self, self.outbox, self.updates, self.receipts, self.watch, self.exhibits, self.comparisons
+        self.anomalies = AnomalyDetector(self, watched, self.recipe.microbatches)
+        self.snapshots = SnapshotWriter(self, self.receipts)
+        self.loading = StateLoader(self, self.receipts, self._loaded)
+        self.evidence = EvidenceUploader(self, self.snapshots)
+        self.optimizer_step = OptimizerStep(
+            self, self.receipts, self.snapshots, self.anomalies, lambda: self.scheduler.run_possible()
         )
-        self.inputs = Inputs(self, self.pipeline, self.loading.begin)
-        self._transferring = self.loading, self.inputs, self.comparisons, self.exhibits, self.snapshots
+        self.scheduler: StageScheduler = StageScheduler(
+            self, self.outbox, self.optimizer_step, self.receipts, self.anomalies, self.evidence, self.comparisons
+        )
+        self.inputs = InputFetcher(self, self.scheduler, self.loading.begin)
+        self._transferring = self.loading, self.inputs, self.comparisons, self.evidence, self.snapshots
 
     def _loaded(self, vnode: VNodeId) -> None:
         self.snapshots.loaded(vnode)
-        self.pipeline.run_possible()
+        self.scheduler.run_possible()
 
     def inherit(self, older: Host) -> None:
         super().inherit(older)
         if isinstance(older, PipelineHost):
-            self.watch.inherit(older.watch, self.tickets.base_step)
+            self.anomalies.inherit(older.anomalies, self.tickets.base_step)
 
     def frame_status(self, peer: PeerId, frame: m.TensorFrame) -> tuple[m.FrameStatus, str]:
-        status, reason = self.pipeline.status(frame)
-        if status is m.FrameStatus.ACCEPTED and (sender := self.pipeline.sender(frame)) != peer:
+        status, reason = self.scheduler.status(frame)
+        if status is m.FrameStatus.ACCEPTED and (sender := self.scheduler.sender(frame)) != peer:
             # A twin may have taken the place of a lost PNode, which is not yet known here.
             return m.FrameStatus.NO_TICKET, f"{sender} hosts the other end of edge {frame.edge}"
         return status, reason
 
     def frame(self, frame: m.TensorFrame) -> None:
         self.loading.begin()
-        self.pipeline.arrived(frame.edge, frame.direction, frame.step, frame.microbatch, frame.tensor)
+        self.scheduler.arrived(frame.edge, frame.direction, frame.step, frame.microbatch, frame.tensor)
 
     def duplicate_frame(self, peer: PeerId, frame: m.TensorFrame) -> None:
-        if self.pipeline.diverges(frame):
+        if self.scheduler.diverges(frame):
             edge = self.network.definition.edges[frame.edge]
             why = f"{peer} sent different bytes for edge {frame.edge} ({edge.source} to {edge.target}) the second time"
             self.fail(edge.source, frame.step, frame.microbatch, "divergence", why)
@@ -73,26 +75,26 @@ class PipelineHost(Host):
             case m.Compare():
                 self.comparisons.compare(message)
             case m.StepClose():
-                self.updates.close(message)
+                self.optimizer_step.close(message)
             case m.Committed(step=step):
-                self.updates.committed(step)
+                self.optimizer_step.committed(step)
 
     def _plan_snapshot(self, message: m.SnapshotAt) -> str:
-        return (self.exhibits if self.auditing else self.snapshots).plan(message)
+        return (self.evidence if self.auditing else self.snapshots).plan(message)
 
     def _owner_changed(self, message: m.Adopt) -> None:
         super()._owner_changed(message)
         self.inputs.adopted()
 
     def _adoption_answer(self) -> m.Adopted:
-        last, scales = self.inputs.last_opened, tuple(sorted(self.updates.scales.items()))
+        last, scales = self.inputs.last_opened, tuple(sorted(self.optimizer_step.scales.items()))
         return replace(super()._adoption_answer(), open_microbatches=(last,) if last[0] else (), scales=scales)
 
     def retire(self) -> None:
         super().retire()
-        self.exhibits.end()
+        self.evidence.end()
         if self.tickets.compared:
             self.out.append(Settle(session=self.session))
 
     def _clear(self) -> list[Handle]:
-        return super()._clear() + self.pipeline.clear() + self.outbox.clear() + self.comparisons.clear()
+        return super()._clear() + self.scheduler.clear() + self.outbox.clear() + self.comparisons.clear()

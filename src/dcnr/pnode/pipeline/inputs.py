@@ -10,7 +10,7 @@ from dcnr.ids import VNodeId
 from dcnr.machine import Fetch, FetchRetained, Send, TensorRef
 from dcnr.model.node_type import DTYPE_BYTES
 from dcnr.pnode.hosting.assignment import Assignment
-from dcnr.pnode.pipeline.stage import Pipeline
+from dcnr.pnode.pipeline.stage import StageScheduler
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
 
@@ -27,12 +27,12 @@ def answer_to(message: m.OpenMicrobatch, reason: str) -> m.TaskAnswer:
     )
 
 
-class Inputs:
+class InputFetcher:
     """See the module's docstring. ``load`` makes sure that the states are being loaded."""
 
-    def __init__(self, host: Assignment, pipeline: Pipeline, load: Callable[[], None]) -> None:
+    def __init__(self, host: Assignment, scheduler: StageScheduler, load: Callable[[], None]) -> None:
         self._host = host
-        self._pipeline = pipeline
+        self._scheduler = scheduler
         self._load = load
         self._open: set[tuple[int, int]] = set()
         self._rows: dict[int, tuple[int, int]] = {}
@@ -54,7 +54,7 @@ class Inputs:
         self.last_opened = max(self.last_opened, key)
         self._open = {k for k in self._open if k[0] > message.done_step}
         self._load()
-        self._pipeline.opened(message)
+        self._scheduler.opened(message)
         fetch = host.ids.next()
         self._rows[fetch] = key
         ref = message.inline if message.inline else message.rows[0]
@@ -67,7 +67,7 @@ class Inputs:
         steps, microbatches = (step, 1) if host.serving else (host.recipe.steps, host.recipe.microbatches)
         if not (1 <= step <= steps and 0 <= microbatch < microbatches):
             return f"no microbatch {microbatch} of step {step} in this session"
-        if reason := self._pipeline.too_many(step, microbatch):
+        if reason := self._scheduler.too_many(step, microbatch):
             return reason
         for tensor in message.inline:
             size = DTYPE_BYTES.get(tensor.dtype, 0) * math.prod(tensor.shape)
@@ -120,10 +120,10 @@ class Inputs:
 
     def fetched(self, id: int, tensors: tuple[TensorRef, ...]) -> None:
         if (fed := self._fed.pop(id, None)) is None:
-            self._pipeline.rows_arrived(*self._rows.pop(id), tensors)
+            self._scheduler.rows_arrived(*self._rows.pop(id), tensors)
             return
         for kept, tensor in zip(fed.tensors, tensors, strict=True):
-            self._pipeline.arrived(kept.edge, kept.direction, fed.step, fed.microbatch, tensor)
+            self._scheduler.arrived(kept.edge, kept.direction, fed.step, fed.microbatch, tensor)
 
     def transfer_failed(self, id: int, reason: str) -> None:
         host = self._host

@@ -8,24 +8,29 @@ from collections.abc import Callable
 from dcnr.ids import VNodeId
 from dcnr.model.network import Segment
 from dcnr.pnode import tasks
-from dcnr.pnode.audit.anomalies import Watch
+from dcnr.pnode.audit.anomalies import AnomalyDetector
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
-from dcnr.pnode.hosting.snapshots import Snapshots
+from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
 
 
-class Updates:
+class OptimizerStep:
     """See the module's docstring. ``updated`` is called after each update."""
 
     def __init__(
-        self, host: Assignment, receipts: Receipts, snapshots: Snapshots, watch: Watch, updated: Callable[[], None]
+        self,
+        host: Assignment,
+        receipts: Receipts,
+        snapshots: SnapshotWriter,
+        anomalies: AnomalyDetector,
+        updated: Callable[[], None],
     ) -> None:
         self._host = host
         self._receipts = receipts
         self._snapshots = snapshots
-        self._watch = watch
+        self._anomalies = anomalies
         self._updated = updated
         self._finished: dict[int, set[int]] = {}
         """By step: segments that have had all microbatches."""
@@ -114,7 +119,7 @@ class Updates:
             ),
         )
         if step == self._snapshots.newest_step():
-            self._watch.keep(step)
+            self._anomalies.keep(step)
         self._snapshots.updated(step, [v for v in vnodes if v not in result.not_finite])
         self._updated()
 

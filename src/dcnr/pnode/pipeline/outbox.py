@@ -20,7 +20,7 @@ FrameKey = tuple[int, Direction, int, int]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Pending:
+class _UnackedFrame:
     """A frame without an answer."""
 
     peer: PeerId
@@ -36,7 +36,7 @@ class Outbox:
     def __init__(self, host: Assignment) -> None:
         self._host = host
         self._microbatches = host.recipe.microbatches
-        self._pending: dict[tuple[PeerId, FrameKey], _Pending] = {}
+        self._pending: dict[tuple[PeerId, FrameKey], _UnackedFrame] = {}
         self._targets: Counter[Handle] = Counter()
         """Number of peers that have not answered about a tensor."""
         self._twins = {twin.peer: twin.twin for twin in host.tickets.twins}
@@ -80,7 +80,7 @@ class Outbox:
             target_incarnation=neighbour.incarnation if neighbour else Incarnation(boot=0, nonce=""),
             tensor=tensor,
         )
-        pending = _Pending(peer=peer, frame=frame)
+        pending = _UnackedFrame(peer=peer, frame=frame)
         self._pending[peer, (edge, direction, step, microbatch)] = pending
         if not self._held_back:
             self._send(pending)
@@ -107,7 +107,7 @@ class Outbox:
             for pending in self._pending.values():
                 self._send(pending)
 
-    def _send(self, pending: _Pending) -> None:
+    def _send(self, pending: _UnackedFrame) -> None:
         pending.again_at = None
         self._host.out.append(Send(peer=pending.peer, message=pending.frame))
 

@@ -9,21 +9,21 @@ from dcnr.ids import PeerId
 from dcnr.machine import Handle, Release, TensorRef
 from dcnr.model.network import Segment
 from dcnr.pnode import tasks
-from dcnr.pnode.audit.anomalies import Watch
-from dcnr.pnode.audit.evidence import Exhibits
+from dcnr.pnode.audit.anomalies import AnomalyDetector
+from dcnr.pnode.audit.evidence import EvidenceUploader
 from dcnr.pnode.audit.receipts import Receipts
-from dcnr.pnode.audit.tolerance_check import Comparisons
+from dcnr.pnode.audit.tolerance_check import TensorComparer
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.reports import begins_with_updates
 from dcnr.pnode.jobs import BACKWARD, FORWARD
-from dcnr.pnode.pipeline.optimizer_step import Updates
+from dcnr.pnode.pipeline.optimizer_step import OptimizerStep
 from dcnr.pnode.pipeline.outbox import FrameKey, Outbox
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction, FrameStatus
 
 
 @dataclass(slots=True, kw_only=True)
-class Part:
+class SegmentPass:
     """One microbatch at one segment."""
 
     inputs: dict[int, TensorRef] = field(default_factory=dict)
@@ -45,35 +45,35 @@ class Part:
 
 
 @dataclass(slots=True, kw_only=True)
-class Microbatch:
+class InFlightMicrobatch:
     """One microbatch at this host: its parts, and the rows that sources and costs share."""
 
-    parts: dict[int, Part]
+    parts: dict[int, SegmentPass]
     opened: m.OpenMicrobatch | None = None
     columns: dict[str, TensorRef] | None = None
 
 
-class Pipeline:
+class StageScheduler:
     """See the module's docstring."""
 
     def __init__(
         self,
         host: Assignment,
         outbox: Outbox,
-        updates: Updates,
+        optimizer_step: OptimizerStep,
         receipts: Receipts,
-        watch: Watch,
-        exhibits: Exhibits,
-        comparisons: Comparisons,
+        anomalies: AnomalyDetector,
+        evidence: EvidenceUploader,
+        comparisons: TensorComparer,
     ) -> None:
         self._host = host
         self._outbox = outbox
-        self._updates = updates
+        self._optimizer_step = optimizer_step
         self._receipts = receipts
-        self._watch = watch
-        self._exhibits = exhibits
+        self._anomalies = anomalies
+        self._evidence = evidence
         self._comparisons = comparisons
-        self._microbatches: dict[tuple[int, int], Microbatch] = {}
+        self._microbatches: dict[tuple[int, int], InFlightMicrobatch] = {}
         self._forwards: dict[tuple[int, int], int] = {}
         """(step, segment without backward) to the microbatches it has done."""
         self._next_backward: dict[int, tuple[int, int]] = {}
@@ -89,11 +89,11 @@ class Pipeline:
             return ""
         return f"more than {window} microbatches are open"
 
-    def _microbatch(self, step: int, microbatch: int) -> Microbatch:
+    def _microbatch(self, step: int, microbatch: int) -> InFlightMicrobatch:
         key = (step, microbatch)
         found = self._microbatches.get(key)
         if found is None:
-            found = Microbatch(parts={index: Part() for index in self._host.segments})
+            found = InFlightMicrobatch(parts={index: SegmentPass() for index in self._host.segments})
             self._microbatches[key] = found
         return found
 
@@ -110,7 +110,7 @@ class Pipeline:
         work.columns = dict(zip(names, tensors, strict=True))
         self._receipts.opened(work.opened, work.columns)
         for tensor in tensors:
-            self._exhibits.entered(step, tensor)
+            self._evidence.entered(step, tensor)
         self._run(step, microbatch)
 
     def status(self, frame: m.TensorFrame) -> tuple[FrameStatus, str]:
@@ -164,7 +164,7 @@ class Pipeline:
     def arrived(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
         """A tensor of another PNode is here. Takes over the reference to it."""
         self._receipts.received((edge, direction), step, microbatch, tensor)
-        self._exhibits.entered(step, tensor)
+        self._evidence.entered(step, tensor)
         self._deliver(edge, direction, step, microbatch, tensor)
 
     def _deliver(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
@@ -208,14 +208,14 @@ class Pipeline:
             elif part.forward_done and self._can_run_backward(step, microbatch, segment, part):
                 self._host.flows.start(self._backward(step, microbatch, segment, part))
 
-    def _can_run_forward(self, step: int, work: Microbatch, segment: Segment, part: Part) -> bool:
+    def _can_run_forward(self, step: int, work: InFlightMicrobatch, segment: Segment, part: SegmentPass) -> bool:
         if len(part.inputs) < len(segment.in_edges) or (segment.by_reference and work.columns is None):
             return False
         version = step - 1  # With a delay, that state has the weights for this step, too.
         states = (self._host.states[vnode] for vnode in segment.states)
         return all(s.handle is not None and (not s.updates or s.version == version) for s in states)
 
-    def _can_run_backward(self, step: int, microbatch: int, segment: Segment, part: Part) -> bool:
+    def _can_run_backward(self, step: int, microbatch: int, segment: Segment, part: SegmentPass) -> bool:
         """Microbatches go back in their order, so that gradients are summed in it."""
         if (
             not segment.backward
@@ -227,7 +227,9 @@ class Pipeline:
         following = self._next_backward.get(segment.index, (self._host.tickets.base_step + 1, 0))
         return (step, microbatch) == following
 
-    async def _forward(self, step: int, microbatch: int, work: Microbatch, segment: Segment, part: Part) -> None:
+    async def _forward(
+        self, step: int, microbatch: int, work: InFlightMicrobatch, segment: Segment, part: SegmentPass
+    ) -> None:
         part.forward_queued = True
         host, definition = self._host, self._host.network.definition
         inputs = [part.inputs[edge] for edge in segment.in_edges]
@@ -245,7 +247,7 @@ class Pipeline:
             for position, r in enumerate(host.tickets.results)
             if r.vnode in segment.vnodes
         )
-        watched = self._watch.among(segment.in_edges, Direction.FORWARD)
+        watched = self._anomalies.among(segment.in_edges, Direction.FORWARD)
         result: tasks.ForwardDone = await host.compute(
             FORWARD,
             step,
@@ -267,7 +269,7 @@ class Pipeline:
                 measured=tuple(part.inputs[edge] for edge, _ in watched),
             ),
         )
-        self._watch.measured(step, watched, result.measures)
+        self._anomalies.measured(step, watched, result.measures)
         part.forward_done = True
         part.saved = result.saved
         part.forward_s = result.seconds
@@ -302,15 +304,15 @@ class Pipeline:
             self._forwards[key] = self._forwards.get(key, 0) + 1
             if self._forwards[key] == host.recipe.microbatches:
                 del self._forwards[key]
-                self._updates.segment_finished(step, segment)
+                self._optimizer_step.segment_finished(step, segment)
         self._receipts.sign_complete()
         self._run(step, microbatch)
 
-    async def _backward(self, step: int, microbatch: int, segment: Segment, part: Part) -> None:
+    async def _backward(self, step: int, microbatch: int, segment: Segment, part: SegmentPass) -> None:
         part.backward_queued = True
         host = self._host
         grads = tuple(part.grads[edge] for edge in segment.grads_in)
-        watched = self._watch.among(segment.grads_in, Direction.BACKWARD)
+        watched = self._anomalies.among(segment.grads_in, Direction.BACKWARD)
         result: tasks.BackwardDone = await host.compute(
             BACKWARD,
             step,
@@ -329,7 +331,7 @@ class Pipeline:
                 measured=tuple(part.grads[edge] for edge, _ in watched),
             ),
         )
-        self._watch.measured(step, watched, result.measures)
+        self._anomalies.measured(step, watched, result.measures)
         part.grads = {}
         host.out.append(Release(handles=tuple(g.handle for g in grads)))
         last = microbatch + 1 == host.recipe.microbatches
@@ -339,11 +341,11 @@ class Pipeline:
         for edge, tensor in zip(segment.grads_out, result.grads, strict=True):
             self._pass_on(edge, Direction.BACKWARD, step, microbatch, tensor)
         if last:
-            self._updates.segment_finished(step, segment)
+            self._optimizer_step.segment_finished(step, segment)
         self._receipts.sign_complete()
         self._run(*following)
 
-    def _close(self, step: int, microbatch: int, segment: Segment, part: Part, backward_s: float) -> None:
+    def _close(self, step: int, microbatch: int, segment: Segment, part: SegmentPass, backward_s: float) -> None:
         """The segment's last task for the microbatch is done."""
         host = self._host
         part.closed = True
