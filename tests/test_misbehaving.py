@@ -11,7 +11,7 @@ import pytest
 from dcnr.errors import Refused
 from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import peer_of
-from dcnr.pnode.audit.misbehaviors import MISLABELLED, TIMED
+from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TIMED
 from dcnr.protocol.messages import ListNodes, NodeInfo, NodeList
 from dcnr.roles import misbehaving
 from dcnr.roles.misbehaving import Liar, Mislabelling

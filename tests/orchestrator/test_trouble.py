@@ -21,7 +21,7 @@ from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, candidate, training_problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.pnode.audit.misbehaviors import MISLABELLED
+from dcnr.pnode.audit.misbehavior_names import MISLABELLED
 from dcnr.protocol.messages import FollowSession, Heartbeat, ReadSession, SessionList, SessionQuery, TicketAnswer
 from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry

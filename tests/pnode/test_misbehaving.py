@@ -10,7 +10,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.network import Segment
 from dcnr.model.templates import mlp
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour, Tampering, announced
-from dcnr.pnode.audit.misbehaviors import TEXTS
+from dcnr.pnode.audit.misbehavior_names import TEXTS
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Update
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import Recipe

@@ -11,7 +11,7 @@ PNODE, HOST, TICKETS, LEAVING = (
     "dcnr.pnode.pnode",
     "dcnr.pnode.hosting.host",
     "dcnr.pnode.hosting.tickets",
-    "dcnr.pnode.leaving",
+    "dcnr.pnode.handover",
 )
 PIPELINE, UPDATES, SNAPSHOTS = (
     "dcnr.pnode.pipeline.stage",

@@ -20,7 +20,7 @@ from dcnr.machine import FetchRetained
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST
-from dcnr.pnode.audit.misbehaviors import BOASTING, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, WITHHELD
 from dcnr.protocol import messages as m
 from dcnr.trust.ledger import SettledWork
 

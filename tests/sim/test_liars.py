@@ -19,7 +19,7 @@ from dcnr.ids import AUDIT, SessionId
 from dcnr.machine import Effect, Event, Instant, Received, Send
 from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.audit.misbehaving import KINDS, Lie, Misbehaviour
-from dcnr.pnode.audit.misbehaviors import BOASTING
+from dcnr.pnode.audit.misbehavior_names import BOASTING
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.pnode.pnode import PNodeMachine

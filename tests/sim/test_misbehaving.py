@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.devtools.sim import run_seed
 from dcnr.pnode.audit.misbehaving import KINDS
-from dcnr.pnode.audit.misbehaviors import BOASTING, MISLABELLED, NOISE, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NOISE, TIMED, WITHHELD
 
 SEEDS = range(4, 10)
 RARE = {NOISE, TIMED}

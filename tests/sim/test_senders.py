@@ -15,7 +15,7 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, Findings
-from dcnr.pnode.audit.misbehaviors import BOASTING
+from dcnr.pnode.audit.misbehavior_names import BOASTING
 from dcnr.protocol import messages as m
 
 

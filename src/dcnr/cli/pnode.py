@@ -34,7 +34,7 @@ from dcnr.cli.show.output import command, say
 from dcnr.config import LIMITS
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.membership.invite import is_invite
-from dcnr.pnode.audit.misbehaviors import TEXTS
+from dcnr.pnode.audit.misbehavior_names import TEXTS
 
 
 @command

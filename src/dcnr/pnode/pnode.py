@@ -48,21 +48,21 @@ from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import sign
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
+from dcnr.pnode.compute_queue import ComputeQueue
 from dcnr.pnode.continuation import Continuation
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
 from dcnr.pnode.fence import FENCE, Fence
+from dcnr.pnode.handover import Handover
 from dcnr.pnode.home import HomeCollector
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.inference.replicas import Servings
 from dcnr.pnode.jobs import Ids
-from dcnr.pnode.leaving import Handover
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.inputs import answer_to
 from dcnr.pnode.tasks import handles_of
-from dcnr.pnode.worker import ComputeQueue
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
 from dcnr.session.dataset import is_sha256

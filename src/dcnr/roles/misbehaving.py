@@ -16,7 +16,7 @@ from dcnr.errors import DCNRError, Refused
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import TensorRef
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
-from dcnr.pnode.audit.misbehaviors import MISLABELLED, TEXTS, TIMED
+from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
 from dcnr.pnode.data_parallel.tasks import Microbatch
 from dcnr.protocol.messages import ListNodes, NodeList, RowsRef
 from dcnr.runtime.ports import Content, Executor, ObjectTransfer, TensorTable

@@ -242,7 +242,7 @@ async def _pnode(options: _PNode, folder: HomeFolder, capabilities: Capabilities
     from dcnr.membership.identity import sign
     from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, whom_to_ask
     from dcnr.pnode.audit.misbehaving import announced
-    from dcnr.pnode.audit.misbehaviors import WITHHELD
+    from dcnr.pnode.audit.misbehavior_names import WITHHELD
     from dcnr.pnode.continuation import CONTINUATION
     from dcnr.pnode.data_parallel import tasks as model_tasks
     from dcnr.pnode.fence import FENCE

@@ -4,7 +4,7 @@ The gradient of a microbatch waits until its PNode gets the credit for it: a mic
 only. Whatever the grouping of microbatches, the sum of all has the same bits (:mod:`dcnr.compute.quantization`).
 
 This module knows which microbatch is where. The tensors are in *parts* (:mod:`dcnr.compute.data_parallel.partition`): one here, or in a group one on
-each machine. :mod:`dcnr.compute.data_parallel.objects` makes objects of them.
+each machine. :mod:`dcnr.compute.data_parallel.shard_io` makes objects of them.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from typing import Any, Final, TypeVar, cast
 from torch import Tensor
 
 from dcnr.compute import environment
-from dcnr.compute.data_parallel.objects import ShardIO, expect_new, label_of, put
 from dcnr.compute.data_parallel.partition import ModelPartition
 from dcnr.compute.data_parallel.remote_partition import RemotePartition, whole_model
+from dcnr.compute.data_parallel.shard_io import ShardIO, expect_new, label_of, put
 from dcnr.compute.data_parallel.shards import labels
 from dcnr.compute.data_parallel.whole_model import HERE, Outputs
 from dcnr.errors import ComputeError

@@ -1,7 +1,7 @@
 """The tensors of a contributor for some VNodes, or for all: states, published weights, gradients of microbatches and their sums.
 
 A part does what :mod:`dcnr.compute.data_parallel.executor` tells it, which keeps the accounts. Arguments and results of its public methods are
-plain values, tensors and arrays, so it may be on another machine. Its *series* are those of :mod:`dcnr.compute.data_parallel.objects`, without the
+plain values, tensors and arrays, so it may be on another machine. Its *series* are those of :mod:`dcnr.compute.data_parallel.shard_io`, without the
 tensors of other parts.
 """
 

@@ -28,7 +28,7 @@ from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.store import Habits
 from dcnr.model import templates
 from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
-from dcnr.pnode.audit.misbehaviors import NOISE, TEXTS
+from dcnr.pnode.audit.misbehavior_names import NOISE, TEXTS
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.recipe import AdamW

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import print_table, say
 from dcnr.client.description import describe
-from dcnr.pnode.audit.misbehaviors import TEXTS
+from dcnr.pnode.audit.misbehavior_names import TEXTS
 from dcnr.session.events import (
     CheckpointCommitted,
     CheckpointDamaged,

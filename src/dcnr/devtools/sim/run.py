@@ -27,7 +27,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
-from dcnr.pnode.audit.misbehaviors import NAN
+from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key

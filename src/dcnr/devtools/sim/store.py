@@ -47,7 +47,7 @@ from dcnr.machine import (
     Uploaded,
 )
 from dcnr.model.graph import json_bytes
-from dcnr.pnode.audit.misbehaviors import MISLABELLED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
 from dcnr.protocol.messages import RowsRef
 from dcnr.session.log import object_key
 from dcnr.session.release import shared_key, weights_key

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from dcnr.pnode.audit.misbehaviors import BOASTING, MISLABELLED, NAN, NOISE, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, NOISE, TIMED, WITHHELD
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Task, Update
 from dcnr.protocol.messages import Capabilities
 
@@ -67,7 +67,7 @@ KINDS: Mapping[str, MisbehaviorSpec] = {
     TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
     "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
 }
-"""By name. :data:`dcnr.pnode.audit.misbehaviors.TEXTS` says what each does."""
+"""By name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` says what each does."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

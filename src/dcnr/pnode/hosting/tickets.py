@@ -16,6 +16,7 @@ from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING
 from dcnr.pnode.authority import Authority
+from dcnr.pnode.compute_queue import ComputeQueue
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.data_parallel.tasks import shared
 from dcnr.pnode.data_parallel.updater import UpdaterHost
@@ -27,7 +28,6 @@ from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.host import PipelineHost
-from dcnr.pnode.worker import ComputeQueue
 from dcnr.protocol import messages as m
 from dcnr.session.columns import Pairs
 from dcnr.session.log import Entry, Kind
