@@ -1,4 +1,4 @@
-"""The messages by which a PNode accounts for what it has computed, and by which another one computes it again."""
+"""Audits of pipeline-parallel training: the receipts that hosts sign, recomputation by an auditor, quarantine and credit."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from dcnr.protocol.frames import Direction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt(Message):
-    """What a host has computed in one step. ``receipt`` is a signed :class:`~dcnr.trust.receipts.Account`. Repeated to a new owner
-    until the step is settled."""
+    """A host's signed :class:`~dcnr.trust.receipts.Account` of one step. Repeated to a new owner until the step is settled."""
 
     session: SessionId
     instance: Instance
@@ -22,7 +21,7 @@ class Receipt(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settled(Message):
-    """Nobody will ask for the tensors of the steps up to this one any more."""
+    """Tells a host that no audit needs its received tensors up to ``step`` any more."""
 
     session: SessionId
     epoch: Epoch
@@ -31,7 +30,7 @@ class Settled(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unusual(Message):
-    """What a host has received along an edge differs from what it had received before. This proves nothing. Not repeated."""
+    """Reports an anomaly: a tensor received on an edge deviates from the earlier ones. It proves nothing, and is not repeated."""
 
     session: SessionId
     instance: Instance
@@ -52,10 +51,10 @@ class KeptTensor(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Feed(Message):
-    """Gives an auditor the tensors of one microbatch, which it reads from the audited PNode."""
+    """Lists the input tensors of one microbatch for an auditor, which fetches them from the audited PNode."""
 
     session: SessionId
-    """That of the audit."""
+    """Id of the audit's temporary session."""
     epoch: Epoch
     instance: Instance
     step: int
@@ -73,14 +72,14 @@ class Compare(Message):
     ``tensors``: the latter, as their receiver has kept them. Only sent when the auditor has signed its own."""
 
     session: SessionId
-    """That of the audit."""
+    """Id of the audit's temporary session."""
     epoch: Epoch
     instance: Instance
     step: int
     microbatch: int
     tensors: tuple[KeptTensor, ...]
     keeper: PeerId
-    """The receiver."""
+    """The PNode that has received and kept ``tensors``."""
     addresses: tuple[str, ...]
     token: str
 
@@ -90,7 +89,7 @@ class Deviation(Message):
     """How far a tensor is from the one that an auditor has computed."""
 
     error: float
-    """The norm of the difference, relative to that of the auditor's tensor."""
+    """Norm of the difference, relative to the norm of the auditor's tensor."""
     sketch: tuple[float, ...]
     """A projection of the relative difference that nearly preserves norms. So two auditors can be compared with each other."""
 
@@ -117,7 +116,7 @@ class Quarantined(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditTally(Message):
-    """What was settled of a PNode's work in a session."""
+    """Counts of a PNode's settled and audited work in a session."""
 
     peer: PeerId
     steps: int
@@ -128,8 +127,7 @@ class AuditTally(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unaudited(Message):
-    """How many steps of all PNodes of a session could not be audited although they had been drawn, and why:
-    :data:`dcnr.trust.verdict.OBSTACLES`."""
+    """Number of a session's steps, over all PNodes, that were drawn but not audited because of one :data:`dcnr.trust.verdict.OBSTACLES`."""
 
     obstacle: str
     steps: int
@@ -154,9 +152,9 @@ class ListCredit(Message):
 class Credit(Message):
     peer: PeerId
     flops: float
-    """Validated work."""
+    """The PNode's validated work in floating-point operations."""
     passed: int
-    """Audits that it has passed since the last one that it has not."""
+    """Number of consecutive audits that the PNode has passed."""
     quarantines: int
 
 
@@ -164,8 +162,8 @@ class Credit(Message):
 class CreditList(Message):
     community: str
     credits: tuple[Credit, ...]
-    """Most work first."""
+    """Credit per PNode, most work first."""
     charters: tuple[bytes, ...] = ()
-    """They name the orchestrators that may sign entries."""
+    """The community's charters, which name the orchestrators that may sign ledger entries."""
     entries: tuple[bytes, ...] = ()
-    """See :mod:`dcnr.orchestrator.community.ledger`."""
+    """The signed ledger entries, if requested (:mod:`dcnr.orchestrator.community.ledger`)."""

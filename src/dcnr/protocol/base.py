@@ -23,7 +23,7 @@ class Signed(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refusal(Message):
-    """A refusal with its reason. ``kind`` is the error class that the client raises."""
+    """Error response to a request. ``kind`` names the error class that the client raises."""
 
     kind: str
     reason: str

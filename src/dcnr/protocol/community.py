@@ -16,17 +16,16 @@ class Introduce(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Introduced(Message):
     record: Signed
-    """Its :class:`~dcnr.membership.identity.PeerRecord`."""
+    """The server's signed :class:`~dcnr.membership.identity.PeerRecord`."""
     charters: tuple[bytes, ...]
-    """All charters of its community, the first one first."""
+    """All charters of the server's community, oldest first."""
     admission: tuple[Signed, ...] = ()
-    """Of a PNode: the statement of an orchestrator that it belongs to the community."""
+    """An orchestrator's signed statement that the server belongs to the community, if the server is a PNode."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof(Message):
-    """Shows a server who calls: metadata of every call. ``proof`` names the server's certificate and the community, so it is
-    worthless elsewhere."""
+    """Authenticates the caller, as metadata of every call. It names the server's certificate and the community, against replay."""
 
     proof: Signed
     admission: tuple[Signed, ...] = ()
@@ -49,7 +48,7 @@ class Joined(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateInvite(Message):
-    """Asks for a join key for so many machines, valid for so long."""
+    """Asks for an invite whose join key admits ``uses`` machines within ``valid_s`` seconds."""
 
     uses: int
     valid_s: float
@@ -62,12 +61,12 @@ class InviteCreated(Message):
     join_key: str
     community: str
     addresses: tuple[str, ...]
-    """Of the orchestrators."""
+    """Addresses of the community's orchestrators."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevokeInvite(Message):
-    """Ends an invite. ``members``: those who joined by it are excluded, too."""
+    """Revokes an invite. With ``members``, the machines that joined by it are excluded too."""
 
     invite: str
     members: bool
@@ -83,7 +82,7 @@ class ListInvites(Message):
     """Asks for all invites of the community, or for one with the machines that have joined by it."""
 
     invite: str = ""
-    """The beginning of its id."""
+    """Prefix of the invite's id; '' = all invites."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,12 +90,12 @@ class InviteInfo(Message):
     invite: str
     until_unix_s: int
     uses: int
-    """Number of machines that can join by it."""
+    """Maximum number of machines that can join by the invite."""
     joined: int
-    """Number of those that have."""
+    """Number of machines that have joined by the invite."""
     revoked: bool
     machines: tuple[PeerId, ...] = ()
-    """Those that have joined, the first one first. Only if one invite was asked for."""
+    """The machines that have joined, oldest first. Only filled if a single invite was asked for."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,7 +121,7 @@ class PeerBlocked(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommunityNews(Message):
-    """What an orchestrator tells every linked peer, and again after changes."""
+    """The community's charters and exclusions, which an orchestrator sends to every linked peer, and again after changes."""
 
     charters: tuple[bytes, ...]
     blocked: tuple[PeerId, ...]
@@ -131,7 +130,7 @@ class CommunityNews(Message):
     operator: str = ""
     """Key of the operator who certifies the PNode that gets this message; '' = it is untrusted."""
     operator_known: bool = False
-    """Whether the orchestrator has read that from the store already."""
+    """Whether ``operator`` is valid: the orchestrator has already read the certificates from the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,18 +138,18 @@ class PublishCharter(Message):
     """Asks an orchestrator to adopt a new charter."""
 
     charters: tuple[bytes, ...]
-    """All of the community, the new one last."""
+    """All charters of the community, the new one last."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CharterPublished(Message):
     version: int
-    """The one that applies."""
+    """Version of the charter that is now in force."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certify(Message):
-    """Asks an orchestrator to keep a certificate, or a revocation. Repeating the request changes nothing."""
+    """Asks an orchestrator to store the certificate that makes PNodes trusted, or its revocation. Idempotent."""
 
     certificate: Signed
     """An operator's :class:`~dcnr.trust.operators.OperatorCertificate`."""
@@ -158,7 +157,7 @@ class Certify(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certified(Message):
-    """It applies at this orchestrator, and within seconds at the others."""
+    """Confirms a certificate: it is in force at this orchestrator, and within seconds at the others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,14 +170,14 @@ class CertificateInfo(Message):
     """The newest certificate of an operator for a subject."""
 
     operator: str
-    """Its key, 64 hexadecimal characters."""
+    """The operator's public key, 64 hexadecimal characters."""
     subject: str
     """Id of a PNode, or of an invite."""
     serial: int
     until_unix_s: int
-    """0 = revoked."""
+    """Expiry time of the certificate; 0 = revoked."""
     valid: bool
-    """By the orchestrator's clock and charter."""
+    """Whether the certificate is valid by the orchestrator's clock and charter."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,8 +1,8 @@
-"""The messages of a session whose microbatches are computed by any number of PNodes, called contributors.
+"""The messages of data-parallel training, in which any number of PNodes, the contributors, compute microbatches.
 
-The PNodes of the placement update the weights: they are the updaters. The owner tells each contributor what to compute
-(:class:`Work`), and each tells what it has done (:class:`Contribution`). Both describe a state, so one that is lost or repeated does no
-harm. Sums of gradients and changes of the weights travel in slices (:mod:`dcnr.protocol.shards`).
+The PNodes of the placement are the updaters: they run the optimizer. The owner assigns microbatches (:class:`Work`), and each contributor
+reports its progress (:class:`Contribution`). Both describe a state, so a lost or repeated message does no harm. Gradient sums and weight
+deltas travel in shards (:mod:`dcnr.protocol.shards`).
 """
 
 from __future__ import annotations
@@ -19,37 +19,37 @@ from dcnr.protocol.shards import Slice, Summand
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contribute(Message):
-    """Orders a PNode to compute microbatches of a session. Repeated on a new link and after a placement: the newest one counts.
-    It ends with a :class:`~dcnr.protocol.messages.Withdraw` of ``instance``."""
+    """Makes a PNode a contributor of a session, until a ``Withdraw`` of ``instance``. Repeated on a new link and after a placement: the
+    newest one counts."""
 
     session: SessionId
     epoch: Epoch
     owner: PeerId
     instance: Instance
-    """Index of the entry that has placed the updaters."""
+    """Index of the log entry that has placed the updaters."""
     definition: bytes
-    """Canonical JSON of the network."""
+    """Canonical JSON of the model."""
     record: bytes
     """Canonical JSON of the session's record."""
     updates: bool
-    """This PNode is one of the updaters."""
+    """Whether this PNode is one of the updaters."""
     token: str
-    """Gives access to the slices of the session, here and at other PNodes."""
+    """Access token for the session's shards, here and at other PNodes."""
     authority: tuple[Signed, ...] = ()
     model_name: str = ""
-    """As in :attr:`~dcnr.protocol.messages.SessionInfo.model_name`."""
+    """Name under which the model was imported; '' = it was not imported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Weights(Message):
-    """Objects that lead to a version of the weights."""
+    """The shards that produce one version of the weights: a delta from the previous version, or the complete weights."""
 
     step: int
-    """The weights are those after it."""
+    """Step whose update has produced this version."""
     version: str
-    """The name of the weights: a hash of the step and of their values."""
+    """Version hash of the weights: it covers the step and their values."""
     before: str
-    """The version that the slices change; empty = they have the complete weights."""
+    """Version to which the delta applies; empty = the shards have the complete weights."""
     slices: tuple[Slice, ...]
 
     @property
@@ -59,150 +59,146 @@ class Weights(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Work(Message):
-    """What a contributor shall compute. It replaces the one before for the same step. With a delay, two steps are computed at a time."""
+    """A contributor's assignment of microbatches for one step, replacing the previous one. With a delay, two steps run at a time."""
 
     session: SessionId
     epoch: Epoch
     number: int
-    """In the epoch. Those with a lower one than the newest are ignored."""
+    """Sequence number within the epoch. A message with a lower one than the newest is ignored."""
     step: int
-    """The step of the microbatches."""
     version: str
-    """The weights with which they are computed."""
+    """Version hash of the weights with which the microbatches are computed."""
     weights: tuple[Weights, ...]
-    """What leads to the newest ones, in this order: from the version that the PNode has, or from complete weights. Empty if it has them."""
+    """Updates that bring the PNode to the newest weights, in order: from its version, or from complete weights. Empty if it has them."""
     sum: int
-    """The number of the sum to which the gradients are added, from 1 in each step. Those with a lower one get nothing more."""
+    """Number of the sum in which gradients accumulate, from 1 in each step. Sums with lower numbers are closed."""
     compute: Ranges
-    """(first, last) of the microbatches that this sum shall have, in this order, with those that it has. What is not named is not
-    added, even if it is being computed."""
+    """Microbatches that this sum is to contain, in order, finished ones included. Others are not added, even if they are running."""
     repeat: Ranges
-    """To compute after them, because another PNode is slow. Each gradient is kept apart until ``compute`` names it."""
+    """Backup copies of a straggler's microbatches, computed last. Each gradient is kept apart until ``compute`` lists it."""
     deliver: tuple[int, ...]
-    """Numbers of the sums that the updaters shall get. Others with a number below ``sum`` are forgotten, as if their microbatches had never
-    been computed."""
+    """Numbers of the sums to deliver to the updaters. Other closed sums are discarded, as if their microbatches had never run."""
     slices: int
-    """Number of slices of each sum."""
+    """Number of shards per gradient sum."""
     valid_targets: tuple[CostTargets, ...]
-    """Of the whole step."""
+    """Number of valid targets of the whole step, per cost."""
     rows_token: str
-    """Gives access to the rows of the dataset."""
+    """Access token for the dataset's examples."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Computed(Message):
-    """A microbatch, whether its gradient was added or is kept apart."""
+    """Result of one microbatch at a contributor, whether its gradient was added to a sum or is kept apart."""
 
     microbatch: int
     losses: tuple[float, ...]
-    """By cost, in the network's order: as in :class:`~dcnr.protocol.pipeline.Loss`."""
+    """Loss per cost, in the model's order, as in :class:`~dcnr.protocol.pipeline.Loss`."""
     squares: tuple[float, ...]
-    """Sums of squares of the activations, for the network's ``activation_rms`` metrics in their order."""
+    """Sums of squares of the activations, for the model's ``activation_rms`` metrics in their order."""
     finite: bool
-    """Whether the gradients are. If not, nothing was added."""
+    """Whether the gradients are finite. If not, nothing was added."""
     seconds: float
-    """Measured, from its begin to its end."""
+    """Measured duration of the microbatch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sum(Message):
-    """A sum of gradients."""
+    """A contributor's sum of the quantized gradients of some microbatches."""
 
     number: int
     microbatches: Ranges
-    """(first, last) of those that it has, ascending."""
+    """Microbatches that the sum contains, as ascending (first, last) pairs."""
     slices: tuple[Slice, ...] = ()
-    """Told once when they are written, and again after each :class:`Contribute` and :class:`Work`."""
+    """The sum's shards. Reported once when they are written, and again after each :class:`Contribute` and :class:`Work`."""
     receipt: tuple[Signed, ...] = ()
-    """In a community, with the slices: a :class:`dcnr.trust.sums.SumReceipt`."""
+    """Signed :class:`dcnr.trust.sums.SumReceipt`, sent with the shards in a community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepContribution(Message):
-    """What a contributor has done for a step."""
+    """A contributor's progress in one step."""
 
     step: int
     number: int
-    """Of the newest :class:`Work` for it: nothing will be added that this does not name. 0 = none has come in this epoch."""
+    """Number of the step's newest :class:`Work`: no microbatch outside that will be added. 0 = none has come in this epoch."""
     computed: tuple[Computed, ...]
-    """Since the last report; all of the step after each :class:`Contribute` and each :class:`Work` for it."""
+    """Microbatches finished since the last report; all of the step's after each :class:`Contribute` and each :class:`Work` for it."""
     sums: tuple[Sum, ...]
-    """All that are still needed."""
+    """All gradient sums of the step that are still needed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contribution(Message):
-    """What a contributor has done. Sent when it has got :class:`Work`, when it has begun its last microbatch, when a sum is
-    written, and otherwise from time to time."""
+    """A contributor's progress report: sent on :class:`Work`, when its last microbatch begins, when a sum is written, and periodically."""
 
     session: SessionId
     epoch: Epoch
     instance: Instance
-    """Of the newest :class:`Contribute`."""
+    """Instance of the newest :class:`Contribute` that the PNode has received."""
     number: int
-    """Of the newest :class:`Work`; 0 = none has come in this epoch."""
+    """Number of the newest :class:`Work` that the PNode has received; 0 = none has come in this epoch."""
     version: str
-    """The newest weights that this PNode has; empty = none."""
+    """Version hash of the newest weights that this PNode has; empty = none."""
     steps: tuple[StepContribution, ...]
     threads: int
-    """Number of microbatches that it computes at a time."""
+    """Number of microbatches that the PNode computes concurrently."""
     refusal: str = ""
-    """Why it does not contribute."""
+    """Why the PNode does not contribute; '' = it does."""
     missing_bytes: int = 0
-    """Memory that it does not have for it."""
+    """Memory that the PNode lacks in order to contribute."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gather(Message):
-    """Orders an updater to update the weights with these sums, which have each microbatch of ``step`` once in each slice. Repeated on a new link. The
-    answer is :class:`Published`, also if the step was done before."""
+    """Orders an updater to run the optimizer on ``summands``, which cover each microbatch of ``step`` exactly once in each shard. Repeated
+    on a new link. The answer is :class:`Published`, even if the step was done before."""
 
     session: SessionId
     epoch: Epoch
     instance: Instance
     step: int
-    """The step of the base: nothing is updated, only published."""
+    """Step to apply. For the placement's base step, nothing is updated and the weights are only published."""
     summands: tuple[Summand, ...]
     slices: int
-    """Number of slices of sums and of what is published."""
+    """Number of shards of each gradient sum and of the published weights."""
     complete: bool
-    """Publish complete weights, too. Also asked for a step that is done, and then only answered if it is the newest one."""
+    """Whether to publish complete weights besides the delta. For a finished step, this is only answered if the step is the newest."""
     loss: float = 0.0
-    """Of the step. A new owner gets it back with :class:`Published`."""
+    """Loss of the step. A new owner gets it back with :class:`Published`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Published(Message):
-    """An updater has the weights after ``step``."""
+    """Reports that an updater has the weights after ``step``, ready for others to fetch."""
 
     session: SessionId
     instance: Instance
     step: int
     version: str
-    """Empty if a weight is not finite: then there is nothing to publish."""
+    """Version hash of the new weights; empty if a weight is not finite, so that there is nothing to publish."""
     weights: tuple[Weights, ...]
-    """The changes of this step, and complete weights if they are there."""
+    """The step's weight delta, and the complete weights if they are available."""
     loss: float = 0.0
-    """Of the step, as :class:`Gather` had it."""
+    """Loss of the step, echoed from :class:`Gather`."""
     grad_scale: float = 1.0
-    """The clipping factor."""
+    """The gradient clipping factor."""
     not_finite: tuple[VNodeId, ...] = ()
     """VNodes with gradients or weights that are not finite."""
     metrics: tuple[MetricValue, ...] = ()
-    """Those of gradients and weights that the network names."""
+    """Values of the model's gradient and weight metrics."""
     update_s: float = 0.0
     earlier: str = ""
-    """The version that the next step reads. It is another one only with a delay."""
+    """Version hash of the weights that the next step computes with. It differs from ``version`` only with a delay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContributorState(Message):
-    """What a PNode does for a session whose microbatches any PNode may compute, for people."""
+    """A PNode's status in a data-parallel session, for display."""
 
     session: SessionId
     state: str
-    """What it does, or why it does nothing."""
+    """The PNode's activity in words, or why it is idle."""
     computes: bool
-    """It contributes."""
+    """Whether the PNode computes microbatches."""
     second_updater: str = ""
-    """If this PNode is the session's only updater: what a second one needs, or why the session does not get one."""
+    """Requirements for a second updater, or why the session gets none. Only set at the session's only updater."""

@@ -1,4 +1,4 @@
-"""Client requests that run a checkpoint forward on the training hosts' code: evaluation, forward passes, generation without a KV cache."""
+"""Client requests that the orchestrator runs through a pipeline: evaluation, forward passes, and generation without a KV cache."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dcnr.protocol.references import InlineTensor
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValidateSession(Message):
-    """Computes the loss of the newest commit on all held-out rows. It is a streaming call, because it may take long."""
+    """Evaluates a session's newest commit on the whole validation split. A streaming call, because it may take long."""
 
     session: str
     top_k: int = 0
@@ -20,56 +20,55 @@ class ValidateSession(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Validated(Message):
-    """``rows``: number of held-out rows, of which older orchestrators leave out the last ones if they do not fill a microbatch;
-    ``loss``: mean over their valid targets."""
+    """Result of an evaluation: ``loss`` is the mean over the valid targets of ``rows`` validation examples. Older orchestrators leave out
+    the last examples if they do not fill a microbatch."""
 
     session: SessionId
     step: int
     loss: float
     rows: int
     top_k: int = 0
-    """0 = the accuracy is unknown; 1 = only ``accuracy`` is known."""
+    """The k of ``top_k_accuracy``; 0 = no accuracy is known; 1 = only ``accuracy`` is known."""
     accuracy: float = 0.0
     top_k_accuracy: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forward(Message):
-    """One batch of explicit tensors through a network: stream of :class:`Forwarded`.
+    """Runs a forward pass on one batch of explicit tensors: a stream of :class:`Forwarded`.
 
-    ``target`` is a session, or a network: then its newest session with a commit, else its newest session, else none
-    (initial weights of seed 0). Further batches of a request must name the checkpoint of the first answer.
+    ``target`` is a session, or a model: then its newest session with a commit, else its newest session, else the initial weights of seed 0.
+    Further batches of a request must name the checkpoint of the first response.
     """
 
     target: str
     inputs: tuple[InlineTensor, ...]
-    """``column`` is the input's name. Shapes begin with the rows."""
+    """One tensor per model input, batch dimension first. ``column`` is the input's name."""
     rows: int
-    """Largest number of rows in any batch of the request."""
+    """Largest batch size of the request."""
     step: int = -1
     """Step of the checkpoint that answered an earlier batch, 0 = initial weights; -1 = the newest."""
     last: bool = True
-    """No further batch follows, so reserved memory can be released."""
+    """Whether this is the request's last batch, so that reserved memory can be released."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forwarded(Message):
-    """A piece of an output. Outputs are sent one after the other, each in order. The first record has an empty ``output`` and
-    only contains session and step."""
+    """A chunk of a forward pass's output, sent in order. The first record has an empty ``output`` and only names session and step."""
 
     session: SessionId
     step: int
     output: str = ""
     shape: tuple[int, ...] = ()
-    """Shape of the complete output, rows first."""
+    """Shape of the complete output, batch dimension first."""
     dtype: str = ""
     data: bytes = b""
-    """Little endian, row-major."""
+    """The chunk's bytes: little endian, row-major."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generate(Message):
-    """Stream of :class:`Generated`. ``target`` is a session, or a network (then its newest session with a commit)."""
+    """Generates text without a KV cache: a stream of :class:`Generated`. ``target``: a session, or a model's newest one with a commit."""
 
     target: str
     prompt: tuple[int, ...]
@@ -81,7 +80,7 @@ class Generate(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generated(Message):
-    """One token; the first record has ``token = -1`` and names the session, step and dataset (for its tokenizer)."""
+    """One generated token. The first record has ``token = -1`` and names the session, step and dataset (for its tokenizer)."""
 
     token: int
     session: SessionId

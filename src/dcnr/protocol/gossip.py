@@ -10,7 +10,7 @@ from dcnr.protocol.base import Message, Signed
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgedRecord(Message):
-    """What a peer says of itself (:class:`~dcnr.membership.identity.PeerRecord`)."""
+    """A peer's signed description of itself (:class:`~dcnr.membership.identity.PeerRecord`), with its age."""
 
     record: Signed
     age_s: int
@@ -19,18 +19,18 @@ class AgedRecord(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerRecords(Message):
-    """The first message on every link has the sender's own record."""
+    """Carries peer records. The first message on every link has the sender's own record."""
 
     records: tuple[AgedRecord, ...]
     target: str = ""
-    """Answers the :class:`FindPeers` with this target."""
+    """Target of the :class:`FindPeers` that this message answers."""
     pass_on: bool = False
-    """The sender has no link to an orchestrator and asks the receiver to pass its record on to those that it knows."""
+    """Whether the receiver is to forward the record to its orchestrators, because the sender has no link to one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerVersion(Message):
-    """Which record of a peer an orchestrator has."""
+    """Version of the record that an orchestrator has of a peer."""
 
     peer: PeerId
     boot: int
@@ -38,7 +38,7 @@ class PeerVersion(Message):
     """The beginning of :attr:`Incarnation.nonce`, to recognise another process with the same key."""
     sequence: int
     gone: bool = False
-    """The peer counts as dead, until it signs a record with a higher sequence."""
+    """Whether the peer counts as dead, until it signs a record with a higher sequence."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,10 +47,10 @@ class PeerVersions(Message):
 
     versions: tuple[PeerVersion, ...]
     view: str = ""
-    """Names the view of this start of the sender; '' = this is no answer to :class:`CompareViews`."""
+    """Id of the membership view of the sender's incarnation; '' = this is no answer to :class:`CompareViews`."""
     after: int = 0
     until: int = 0
-    """These are all changes after number ``after``, up to this one."""
+    """Number of the last change in ``versions``, which has all changes after number ``after``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,12 +86,12 @@ class Probe(Message):
     peer: PeerId = PeerId("")
     boot: int = 0
     sequence: int = 0
-    """The newest record that the sender knows."""
+    """Sequence number of the peer's newest record that the sender knows."""
     addresses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeAnswer(Message):
-    """The sender is alive, and so is ``peer``, if it is named: an orchestrator has just heard from it."""
+    """Confirms that the sender is alive, and so is ``peer``, if it is named: an orchestrator has just heard from it."""
 
     peer: PeerId = PeerId("")

@@ -15,7 +15,7 @@ class Progress(Message):
     session: SessionId
     epoch: Epoch
     tasks_done: int
-    """Number of compute tasks finished since the ticket. It must grow while anything is open."""
+    """Number of compute tasks finished since the ticket. It must grow while any microbatch is open."""
     task_age_s: float
     """Age of the running task, 0 when idle."""
     task_usual_s: float
@@ -23,67 +23,67 @@ class Progress(Message):
     owner: PeerId = PeerId("")
     """The orchestrator that commands the session."""
     reserved_bytes: int = 0
-    """Memory of the session on this PNode, which other orchestrators cannot know otherwise."""
+    """Memory that the session reserves on this PNode, which other orchestrators cannot know otherwise."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServingState(Message):
-    """A model for which this PNode answers questions, or shall."""
+    """Status and load of one inference replica on a PNode."""
 
     serving: str
-    """See :class:`~dcnr.protocol.messages.ServeModel`."""
+    """Digest of the served model, as in :attr:`~dcnr.protocol.inference.ServeModel.serving`."""
     state: str
-    """``loading``, ``ready``, ``ending`` (it finishes what it has begun) or ``failed``."""
+    """``loading``, ``ready``, ``ending`` (draining its running requests) or ``failed``."""
     progress: float = 0.0
-    """While it loads, from 0 to 1."""
+    """Progress of loading the weights, from 0 to 1."""
     reason: str = ""
-    """Why it has failed or ends."""
+    """Why the replica has failed or is ending."""
     serving_class: str = ""
-    """PNodes of the same one give the same tokens."""
+    """Replicas of the same serving class generate identical tokens."""
     tokens_per_s: float = 0.0
-    """Measured, of one answer."""
+    """Measured decode speed of a single request."""
     open: int = 0
-    """Number of answers that are computed."""
+    """Number of running requests."""
     waiting: int = 0
-    """Number of answers that wait for memory."""
+    """Number of requests that wait for KV cache memory."""
     slots: int = 0
-    """Number of answers that can be computed at once."""
+    """Maximum number of concurrent requests (vLLM's ``max_num_seqs``)."""
     reserved_bytes: int = 0
     name: str = ""
-    """Of the model, for people."""
+    """Display name of the model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LineSpeed(Message):
-    """The line to a peer, as measured on the link with it."""
+    """Measured latency and bandwidth of the connection to a peer."""
 
     peer: PeerId
-    """'' = all PNodes to which objects were sent, together."""
+    """The other end; '' = the total over all PNodes to which objects were sent."""
     round_trip_s: float
-    """The shortest so far."""
+    """Shortest round-trip time so far."""
     bytes_per_s: float
-    """Towards the peer; 0 = nothing large was sent yet."""
+    """Bandwidth toward the peer; 0 = nothing large was sent yet."""
     saturated: bool = False
-    """Bytes have queued on the line at about this speed. Otherwise it may be much faster."""
+    """Whether bytes queued up at about this speed. Otherwise the connection may be much faster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerRestart(Message):
-    """A PNode has given up a worker process, because it hung or had lost a member of its group."""
+    """Reports that a PNode has abandoned a worker process, because it hung or had lost a group machine."""
 
     number: int
-    """Counts from 1 in each incarnation of the PNode."""
+    """Sequence number of the restart, from 1 in each incarnation of the PNode."""
     session: SessionId
-    """For which the process computed; '' = none."""
+    """Session for which the worker process computed; '' = none."""
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory(Message):
-    """What a PNode has in its home and does not use at the moment. :class:`Unneeded` answers it, unless everything is needed."""
+    """The files in a PNode's home that are not in use at the moment. :class:`Unneeded` answers it, unless all are needed."""
 
     sessions: tuple[SessionId, ...]
-    """Of which it has states or received tensors."""
+    """Sessions of which the PNode has states or received tensors."""
     objects: tuple[Sha256, ...]
     """Cached weights for serving, and cached shards of remote tables."""
 
@@ -92,7 +92,7 @@ class Inventory(Message):
 class EndedSession(Message):
     session: SessionId
     last: LogIndex
-    """Of the newest entry of its log. A PNode that knows of a later one keeps the files, because the session was resumed."""
+    """Index of the session's newest log entry. A PNode that knows a later one keeps the files, because the session was resumed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,24 +111,24 @@ class Heartbeat(Message):
     memory_free_bytes: int
     progress: tuple[Progress, ...]
     leaving: bool = False
-    """The PNode leaves or is drained: it hands over what it hosts and accepts nothing new."""
+    """Whether the PNode is leaving or drained: it hands over its VNodes and accepts no new work."""
     unreachable: tuple[PeerId, ...] = ()
     """PNodes for which frames wait, and to which there has been no link for ``link_grace_s``."""
     reasons: tuple[str, ...] = ()
-    """Why, in the same order."""
+    """The reason for each entry of ``unreachable``."""
     stopped: bool = False
-    """The volunteer has paused the PNode, and it has given up what could not move elsewhere."""
+    """Whether the PNode is paused by its volunteer and has dropped the VNodes that could not move elsewhere."""
     servings: tuple[ServingState, ...] = ()
-    """Heartbeats are also sent when one of them changes."""
+    """The PNode's inference replicas. A change of one triggers an extra heartbeat."""
     lines: tuple[LineSpeed, ...] = ()
-    """To the peers with which it has links. The transport adds them to every twentieth heartbeat."""
+    """Measurements of the connections to linked peers. The transport adds them to every twentieth heartbeat."""
     paused: bool = False
-    """The volunteer has paused the PNode, so it is also leaving."""
+    """Whether the volunteer has paused the PNode, which implies ``leaving``."""
     continuation: tuple[Signed, ...] = ()
-    """That of :class:`Orchestrators`, on a new link, when it is new, and now and then."""
+    """The lineage statement from ``Orchestrators``, passed on: on a new link, when it changes, and periodically."""
     restart: tuple[WorkerRestart, ...] = ()
-    """The newest one, for a while after it has happened."""
+    """The newest restart of a worker process, repeated for a while."""
     inventory: tuple[Inventory, ...] = ()
-    """One: on a new link, when it has changed, and every ``home_report_s``."""
+    """Unused files in the PNode's home (at most one entry): sent on a new link, after a change, and every ``home_report_s``."""
     home_problem: str = ""
     """Why the PNode cannot write to its home."""

@@ -11,7 +11,7 @@ from dcnr.protocol.references import Location, Neighbour, OutputRef, StateRef
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Twin(Message):
-    """``twin`` computes the same as ``peer``. Both get every tensor, but only ``peer`` sends its own."""
+    """A host and its redundant twin. Both get every tensor and compute the same, but only ``peer`` sends its results."""
 
     peer: PeerId
     twin: PeerId
@@ -21,8 +21,8 @@ class Twin(Message):
 class Tickets(Message):
     """Orders a PNode to host VNodes: one message per host and placement.
 
-    The host drops every older instance of the session, persists its fence, reserves memory for the
-    VNodes placed on it, and answers :class:`TicketAnswer`. State is loaded at the first frame.
+    The host drops every older instance of the session, persists its fence, reserves memory for the VNodes placed on it, and answers
+    :class:`TicketAnswer`. States are loaded at the first frame.
     """
 
     session: SessionId
@@ -32,7 +32,7 @@ class Tickets(Message):
     """Index of the ``Place`` or ``Rollback`` entry; 0 for serving."""
     network: NetworkId
     definition: bytes
-    """Canonical JSON of the network."""
+    """Canonical JSON of the model."""
     record: bytes
     """Canonical JSON of the session's record (for serving: of the session that was trained)."""
     placement: tuple[Location, ...]
@@ -40,38 +40,37 @@ class Tickets(Message):
     neighbours: tuple[Neighbour, ...]
     window: int
     base_step: int
-    """Version of the states in ``states``; 0 = init."""
+    """Step after which the ``states`` were saved; 0 = initial weights."""
     states: tuple[StateRef, ...]
     """States of this host's VNodes with parameters."""
     serving: bool = False
     trained: SessionId = SessionId("")
-    """Serving: the session whose checkpoint this is. An audit: the session of which steps are computed again."""
+    """The training session whose checkpoint is served, or whose steps an audit recomputes."""
     results: tuple[OutputRef, ...] = ()
-    """Serving: outputs that are sent to the owner as :class:`TensorFrame` with ``edge = -1 - position``."""
+    """Outputs that a serving session sends to the owner, as ``TensorFrame`` with ``edge = -1 - position``."""
     rows: int = 1
-    """Rows of a microbatch."""
+    """Examples per microbatch."""
     time_to_live_s: float = 0.0
     top_k: int = 0
-    """Evaluation: count the targets that have the highest score, and those among the ``top_k`` highest; 0 = do not count."""
+    """For an evaluation, count top-1 and top-``top_k`` hits; 0 = do not count."""
     authority: tuple[Signed, ...] = ()
-    """In a community: the signed header of the ``Acquire`` entry of the epoch. The same in the commands below."""
+    """Proof of ownership in a community: the signed header of the epoch's ``Acquire`` entry. Other commands carry it too."""
     receipts: bool = False
-    """Sign a receipt for every step, and keep the received tensors until the step is settled."""
+    """Whether the host signs a receipt for every step, and keeps the received tensors until the step is settled."""
     twins: tuple[Twin, ...] = ()
-    """PNodes to which the tensors for another one are sent, too."""
+    """Twins of other hosts: each gets a copy of the tensors for its host."""
     held_back: bool = False
-    """This PNode is a twin: it sends no tensors until :class:`Replaced`."""
+    """Whether this PNode is a twin, which sends no tensors until :class:`Replaced`."""
     compared: bool = False
-    """An audit by another numeric class: keep what would be sent, for :class:`Compare`."""
+    """Whether this is an audit by another numeric class, which keeps its output tensors for ``Compare``."""
     batched: bool = False
-    """The owner takes :class:`ReportBatch`. A :class:`Done` may come late: it knows that a segment is done from those to which that
-    has sent gradients."""
+    """Whether the owner accepts ``ReportBatch``. A ``Done`` may then come late: the owner infers it from the upstream segments."""
     contributed: bool = False
-    """This PNode is an updater: it gets sums of gradients (:class:`Gather`) instead of microbatches."""
+    """Whether this PNode is an updater in data-parallel training: it gets gradient sums (``Gather``) instead of microbatches."""
     shelf_token: str = ""
-    """For an updater: gives others access to the objects that it takes and publishes."""
+    """Access token for an updater's snapshot store, in which it receives gradient shards and publishes weights."""
     model_name: str = ""
-    """As in :attr:`SessionInfo.model_name`."""
+    """Name under which the model was imported; '' = it was not imported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +85,7 @@ class TicketAnswer(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded(Message):
-    """A host has loaded its states, which ends a phase of the recovery."""
+    """Reports that a host has loaded its states, which ends a phase of the recovery."""
 
     session: SessionId
     instance: Instance
@@ -97,13 +96,13 @@ class Loaded(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withdraw(Message):
-    """Release every instance of the session that is older than ``before``; the host keeps its fence."""
+    """Orders a host to release every instance of the session that is older than ``before``. The host keeps its fence."""
 
     session: SessionId
     epoch: Epoch
     before: Instance
     forget_snapshots: bool = False
-    """The session has ended: delete local snapshots."""
+    """Whether the host deletes its local snapshots too, because the session has ended."""
     authority: tuple[Signed, ...] = ()
 
 
@@ -123,12 +122,11 @@ class StaleEpoch(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFailed(Message):
-    """A VNode could not compute, or its inputs could not be read. If the VNode is unknown, ``vnode`` is the segment's first.
+    """Reports that a VNode could not compute or read its inputs. If the VNode is unknown, ``vnode`` is the segment's first.
 
-    ``cause`` is ``compute``, ``member`` (a machine of the PNode's group is lost), ``hang`` (its worker process hung),
-    ``data`` (rows could not be read), ``state`` (a state object could not be read or
-    is damaged), ``ticket`` (of a serving set: a receiver has dropped its ticket) or ``divergence`` (same key, other
-    digest; ``reason`` names both senders).
+    ``cause`` is ``compute``, ``member`` (a group machine is lost), ``hang`` (the worker process hung), ``data`` (examples could not be
+    read), ``state`` (a state object is unreadable or damaged), ``ticket`` (in a serving session: a receiver has dropped its ticket) or
+    ``divergence`` (same frame key, other digest; ``reason`` names both senders).
     """
 
     session: SessionId
@@ -142,8 +140,7 @@ class TaskFailed(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replaced(Message):
-    """A host or a twin is not needed any more. ``by``: the twin that takes its place and sends what it has held back; empty =
-    ``lost`` was a twin."""
+    """Failover: twin ``by`` replaces host ``lost`` and sends the tensors that it has held back. ``by`` is empty if ``lost`` was a twin."""
 
     session: SessionId
     epoch: Epoch
@@ -154,8 +151,8 @@ class Replaced(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Adopt(Message):
-    """A new owner takes over a running session. The epoch changes, the instances do not. ``acquire`` is its log entry, and
-    ``token`` gives access to the session's objects. Repeated on every new link until :class:`Adopted` arrives."""
+    """Tells a host that a new owner has taken over the running session: the epoch changes, the instances do not. ``acquire`` is the owner's
+    log entry, and ``token`` gives access to the session's objects. Repeated on every new link until :class:`Adopted` arrives."""
 
     session: SessionId
     epoch: Epoch
@@ -164,21 +161,21 @@ class Adopt(Message):
     token: str = ""
     authority: tuple[Signed, ...] = ()
     batched: bool = False
-    """As in :class:`Tickets`."""
+    """Whether the new owner accepts ``ReportBatch``, as in :class:`Tickets`."""
     shelf_token: str = ""
-    """The same. The previous owner's token stays valid."""
+    """The new owner's access token for snapshot stores. The previous owner's token stays valid."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Adopted(Message):
-    """A host's answer to :class:`~dcnr.protocol.messages.Adopt`. Before it, on the same link, the host repeats all reports that the owner may need: losses
-    since the newest commit, and everything about steps from ``kept_from`` on. ``instance`` 0 = it hosts nothing."""
+    """A host's answer to :class:`Adopt`. Before it, on the same link, the host repeats all reports that the owner may need: losses since
+    the newest commit, and everything about steps from ``kept_from`` on. ``instance`` 0 = it hosts nothing."""
 
     session: SessionId
     epoch: Epoch
     instance: Instance
     versions: tuple[tuple[VNodeId, int], ...] = ()
-    """Versions of the host's VNodes that are trained."""
+    """Weight version (the last applied step) of each of the host's trained VNodes."""
     open_microbatches: tuple[tuple[int, int], ...] = ()
     """The newest (step, microbatch) that was opened here, if there is one. All before it were opened too."""
     snapshot_at: int = 0

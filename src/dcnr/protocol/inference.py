@@ -1,4 +1,4 @@
-"""Generated text: what clients ask PNodes, and how they find those that answer."""
+"""Inference: clients' requests to replicas, the discovery of replicas, audits of completions, and the orchestrator's commands."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.references import Neighbour, StateRef
 
 STOP, LENGTH = "stop", "length"
-"""Why an answer is complete: a stop token was drawn, or it has the tokens that were asked for."""
+"""Finish reasons of a completion: a stop token was sampled, or ``max_tokens`` was reached."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sampling(Message):
-    """How tokens are drawn. The draw for a position depends on the seed and the position alone."""
+    """Sampling parameters. The random draw for a position depends only on the seed and the position."""
 
     temperature: float = 1.0
-    """0 = always the most probable token."""
+    """Softmax temperature; 0 = greedy decoding."""
     top_k: int = 0
-    """0 = all."""
+    """Number of most probable tokens to sample from; 0 = all."""
     top_p: float = 1.0
     min_p: float = 0.0
     repetition_penalty: float = 1.0
@@ -40,162 +40,160 @@ RANGES: Final[Mapping[str, Range]] = {
     "top_k": Range(0, 2**31 - 1),
     "top_p": Range(0.0, 1.0),
     "min_p": Range(0.0, 1.0),
-    # With others, logits could become infinite, which ends the process and the answers of everybody.
+    # Outside this range logits could become infinite, which would end the process and all its requests.
     "repetition_penalty": Range(0.01, 100.0),
     "presence_penalty": Range(-100.0, 100.0),
     "frequency_penalty": Range(-100.0, 100.0),
 }
-"""The possible values of :class:`Sampling`."""
+"""The allowed range of each field of :class:`Sampling`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ask(Message):
-    """Asks a PNode to continue a text: a stream of :class:`Answered`. The same question has the same answer wherever the serving class
-    is equal, so after a loss another PNode continues with the tokens so far."""
+    """An inference request to a replica: a stream of :class:`Answered`. Replicas of one serving class give the same completion, so on
+    failover another replica continues from the tokens so far."""
 
     serving: str
     token: str
-    """The permission, from :class:`Replica`."""
+    """Access token, from :class:`Replica`."""
     prompt: tuple[int, ...]
     max_tokens: int
-    """Of the whole answer, the given ones included. 0 is only of use with ``prompt_logprobs``."""
+    """Maximum length of the completion, the ``given`` tokens included. 0 is only useful with ``prompt_logprobs``."""
     sampling: Sampling
     given: int = 0
-    """So many tokens at the end of the prompt are the beginning of the answer."""
+    """Number of tokens at the end of ``prompt`` that already belong to the completion, after a failover."""
     stop: tuple[int, ...] = ()
-    """Tokens that end the answer. The one that was drawn is its last token."""
+    """Stop tokens. A sampled one is the completion's last token."""
     logprobs: int = -1
-    """-1 = none, else of each token and of so many most probable ones."""
+    """Number of top alternatives to return with each token's log probability; -1 = no log probabilities."""
     prompt_logprobs: bool = False
-    """Also those of the prompt's tokens."""
+    """Whether the log probabilities of the prompt's tokens are returned too."""
     min_tokens: int = 0
     """No token of ``stop`` is drawn before the completion has this length. PNodes without the feature ``min-tokens`` ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TokenLogprobs(Message):
-    """The logarithm of a token's probability, before the settings of :class:`Sampling` apply."""
+    """A token's log probability, before the settings of :class:`Sampling` apply."""
 
     token: int
     logprob: float
     top_tokens: tuple[int, ...] = ()
-    """The most probable ones, in descending order."""
+    """The most probable tokens at this position, in descending order."""
     top_logprobs: tuple[float, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answered(Message):
-    """The next tokens of an answer. An empty one is a sign of life while it waits, or a long prompt is computed."""
+    """The next tokens of a streamed completion. An empty message is a keepalive during queueing or a long prefill."""
 
     tokens: tuple[int, ...] = ()
     logprobs: tuple[TokenLogprobs, ...] = ()
-    """One for each of ``tokens``, if they were asked for."""
+    """Log probabilities of ``tokens``, if they were requested."""
     finish: str = ""
-    """``stop`` or ``length`` in the last message."""
+    """Finish reason, only in the last message: ``stop`` or ``length``."""
     cached: int = 0
-    """With the first tokens: how many of the prompt's had been computed for an earlier question."""
+    """Number of prompt tokens that came from the prefix cache, sent with the first tokens."""
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
-    """Of the prompt's next tokens, from its second one on. They come before the answer."""
+    """Log probabilities of the next prompt tokens, starting at the second. All are sent before the completion."""
     receipt: tuple[Signed, ...] = ()
-    """In a community, with the end: what the PNode signs about the answer (:class:`dcnr.trust.responses.ResponseReceipt`)."""
+    """The PNode's signed :class:`dcnr.trust.responses.AnswerReceipt`, in the last message and only in a community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportAnswer(Message):
-    """Passes on to an orchestrator what a PNode has signed that no operator certifies, so that others can compute the answer again.
-    Answered by :class:`AnswerReported`."""
+    """Forwards an untrusted PNode's receipt for a completion to an orchestrator, for audits. Answered by :class:`AnswerReported`."""
 
     receipt: Signed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnswerReported(Message):
-    """Whether the answer is computed again is not said."""
+    """Acknowledges :class:`ReportAnswer`, without revealing whether the completion will be audited."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditAnswer(Message):
-    """Asks a PNode which tokens it would have drawn in place of those in an answer, each after the ones before it."""
+    """Asks an auditor which token it would have sampled at each position of a completion, given the tokens before it."""
 
     receipt: bytes
-    """What the other PNode has signed."""
+    """Body of the audited PNode's receipt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnswerAudited(Message):
     answer: Sha256
-    """Of the bytes in :class:`AuditAnswer`."""
+    """Hash of the receipt in :class:`AuditAnswer`."""
     receipt: tuple[Signed, ...] = ()
-    """The same with the PNode's own tokens; none if there is a reason."""
+    """The auditor's receipt for the same request, with its own tokens; empty if ``reason`` is set."""
     reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FollowReplicas(Message):
-    """Asks an orchestrator who answers for a model: a stream of :class:`Replicas`, which begins with what is known. PNodes load the model for as
-    long as somebody follows."""
+    """Subscribes to a model's replicas: a stream of :class:`Replicas`, current state first. PNodes keep it loaded for subscribers."""
 
     target: str
-    """A release, ``current``, a session or a model."""
+    """Name of the weights to serve: a release, ``current``, a session or a model."""
     precision: str = ""
-    """Of the weights: ``fp16`` or ``float32``; '' = fp16."""
+    """Precision of the weights: ``fp16`` or ``float32``; '' = fp16."""
     avoid: tuple[PeerId, ...] = ()
     """PNodes that have not answered this client, although the orchestrator may reach them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replica(Message):
-    """A PNode that answers for a model, or will when it has loaded it."""
+    """An inference replica: a PNode that serves a model or is loading it."""
 
     serving: str
     peer: PeerId
     addresses: tuple[str, ...]
     token: str
     serving_class: str
-    """Replicas of the same one give the same tokens."""
+    """Replicas of the same serving class generate identical tokens."""
     state: str
-    """As in :class:`~dcnr.protocol.heartbeats.ServingState`, as are the next ones."""
+    """Status of the replica. This field and the next four are those of :class:`~dcnr.protocol.heartbeats.ServingState`."""
     progress: float
     tokens_per_s: float
     open: int
     waiting: int
     latency_s: float
-    """Of a round trip between the orchestrator and the PNode."""
+    """Round-trip time between the orchestrator and the PNode."""
     audited: bool = False
-    """No operator of the community certifies it. So it signs its answers, which clients report (:class:`ReportAnswer`)."""
+    """Whether the PNode is untrusted. It then signs its completions, and clients report them (:class:`ReportAnswer`)."""
     features: tuple[str, ...] = ()
-    """Those of :data:`dcnr.session.recipe.FEATURES` that all PNodes of the replica have."""
+    """Entries of :data:`dcnr.session.recipe.FEATURES` that all PNodes of the replica support."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replicas(Message):
-    """Who answers for a model, and what is needed to ask and to read the answers."""
+    """The current replicas of a model, with the metadata that a client needs to encode prompts and decode completions."""
 
     target: str
     release: str
-    """Its id, if the weights are those of a release."""
+    """Id of the release, if the weights are those of a release."""
     session: SessionId
-    """Else the session whose checkpoint they are."""
+    """The session whose checkpoint is served, if the weights are not those of a release."""
     step: int
     network: NetworkId
     tokenizer: str
-    """The sha256 of its file; '' = there is none."""
+    """The sha256 of the tokenizer's file; '' = there is none."""
     context: int
-    """Longest text in tokens."""
+    """Context length in tokens."""
     definition: bytes
-    """Canonical JSON of the network. Empty, as is the next one, if the weights are those of the message before."""
+    """Canonical JSON of the model. Empty, as is ``description``, if the weights are those of the previous message."""
     description: bytes
     """The :class:`~dcnr.session.release.Release` with these weights, or with which their session began; empty without one."""
     replicas: tuple[Replica, ...]
     reason: str = ""
-    """Why there is none, and what is done about it."""
+    """Why there is no replica, and what is being done about it."""
     distrusted: tuple[PeerId, ...] = ()
-    """PNodes whose results were wrong lately. Clients end what these are answering, and go on elsewhere."""
+    """PNodes whose results were recently wrong. Clients cancel their requests there and fail over."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModelPart(Message):
-    """A part of a model that is split over several PNodes: these VNodes of the form that is served."""
+    """One pipeline stage of a replica that is split over several PNodes: its host, and its VNodes in the served form of the model."""
 
     host: Neighbour
     vnodes: tuple[VNodeId, ...]
@@ -203,43 +201,43 @@ class ModelPart(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServeModel(Message):
-    """Orders a PNode to answer questions to a model, as its heartbeats report (:class:`ServingState`). Repeated while it is wanted: a PNode
-    ends what no orchestrator has asked for within ``time_to_live_s``, when the running answers are finished."""
+    """Orders a PNode to run an inference replica, whose status its heartbeats report. It is a lease, renewed by repetition: a replica that
+    no orchestrator has asked for within ``time_to_live_s`` ends after its running requests."""
 
     serving: str
-    """Digest of what is served. It is the same at all orchestrators, so that they share one process, and its caches."""
+    """Digest of the served model. It is the same at all orchestrators, so that they share one process and its caches."""
     token: str
-    """The permission that an :class:`Ask` needs. Those of several orchestrators are valid at the same time, and of each the last two."""
+    """Access token that an :class:`Ask` needs. The last two tokens of each orchestrator are valid."""
     definition: bytes
-    """Canonical JSON of the network."""
+    """Canonical JSON of the model."""
     rewrites: tuple[str, ...]
-    """With which it was trained: ``states`` are those of its VNodes after them."""
+    """Graph rewrites with which the model was trained. ``states`` refer to the rewritten VNodes."""
     session: SessionId
-    """Whose objects they are."""
+    """Session under which the objects of ``states`` are stored."""
     states: tuple[StateRef, ...]
     precision: str
-    """Of the weights: ``fp16`` or ``float32``."""
+    """Precision of the weights: ``fp16`` or ``float32``."""
     time_to_live_s: float
     vocabulary: int = 0
-    """Number of tokens that the tokenizer has. Others are never drawn. 0 = all that the model has."""
+    """Vocabulary size of the tokenizer. Higher token ids are never sampled; 0 = the model's whole vocabulary."""
     name: str = ""
-    """Of the model, for people."""
+    """Display name of the model."""
     parts: tuple[ModelPart, ...] = ()
-    """All of them in their order, if the model is split. The PNode of the first one is asked. Each gets the states that its part needs."""
+    """All pipeline stages in order, if the model is split. Requests go to the first. Each PNode gets only the states of its stage."""
     positions: int = 0
-    """Number of positions that each part caches; 0 = as many as there is memory for."""
+    """KV cache capacity of each stage in tokens; 0 = as many as fit in memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndServing(Message):
-    """This orchestrator does not need a model there any more. If no other one does, running answers finish, and new ones are refused."""
+    """Gives up this orchestrator's lease on a replica. Without another lease, running requests finish and new ones are refused."""
 
     serving: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartData(Message):
-    """What the process with a part of a model tells that with another one, number ``part``. Only they read it."""
+    """An opaque message from the process of one pipeline stage of a replica to that of stage number ``part``."""
 
     serving: str
     part: int

@@ -1,12 +1,11 @@
-"""The messages between peers, as plain dataclasses. ``proto/dcnr/v1`` defines the same in protobuf.
+"""All messages between peers in one namespace, as plain dataclasses. ``proto/dcnr/v1`` defines the same in protobuf.
 
-The wire adapter maps each class to the proto message of the same name, field by field. Rules: fields are
-only ever added; sequences are tuples; bytes that grow with a network (definitions, records) are JSON.
+The codec maps each class to the proto message of the same name, field by field, so names never change. Fields are only ever added;
+sequences are tuples; bytes that grow with a model (definitions, records) are JSON. In names, "network" means a model.
 
-Fences. A *command* of an orchestrator carries ``(session, epoch)``; a host refuses an epoch lower than the
-highest it has accepted. A *frame* between VNodes carries the instances of both ends. A serving session
-(``serve-<nonce>``) and an audit (``audit-<nonce>``) have no log: their epoch and instances are 0, and the nonce in the name is the
-fence.
+Fencing: a *command* of an orchestrator carries ``(session, epoch)``, and a host refuses an epoch lower than the highest it has accepted. A
+*frame* between VNodes carries the instances of both ends. A serving session (``serve-<nonce>``) and an audit (``audit-<nonce>``) have no
+log: their epoch and instances are 0, and the nonce in the name is the fence.
 """
 
 # ruff: noqa: F403

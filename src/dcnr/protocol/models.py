@@ -11,7 +11,7 @@ from dcnr.protocol.base import Message
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateNetwork(Message):
     definition: bytes
-    """Canonical JSON (``dcnr.model.graph.canonical_json``)."""
+    """Canonical JSON of the model (``dcnr.model.graph.canonical_json``)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +40,7 @@ class NetworkList(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetNetwork(Message):
     network: str
-    """Id, unique prefix of it, or name."""
+    """The model's id, a unique prefix of it, or its name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from dcnr.protocol.references import CostTargets, InlineTensor, RowsRef
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenMicrobatch(Message):
-    """Start (step, microbatch) at a segment that has inputs or targets by reference."""
+    """Starts a microbatch at a host whose segments read inputs or targets from the dataset."""
 
     session: SessionId
     epoch: Epoch
@@ -19,18 +19,18 @@ class OpenMicrobatch(Message):
     step: int
     microbatch: int
     rows: tuple[RowsRef, ...]
-    """One reference, or none if ``inline`` is given."""
+    """The microbatch's examples: one reference, or none if ``inline`` is given."""
     valid_targets: tuple[CostTargets, ...]
     inline: tuple[InlineTensor, ...] = ()
     done_step: int = 0
-    """All steps up to this one are done everywhere, so their reports need not be repeated."""
+    """Newest step that is done at all hosts. Reports up to it need not be repeated."""
     accepted_silently: bool = False
-    """Only a refusal is answered. PNodes that do not know this field answer always."""
+    """Whether the host answers only to refuse. PNodes that do not know this field always answer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAnswer(Message):
-    """The answer to :class:`~dcnr.protocol.messages.OpenMicrobatch`: accepted, or refused with the reason."""
+    """The answer to :class:`OpenMicrobatch`: accepted, or refused with the reason."""
 
     session: SessionId
     instance: Instance
@@ -42,7 +42,7 @@ class TaskAnswer(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MetricValue(Message):
-    """A value of one of the network's metrics."""
+    """A value of one of the model's metrics."""
 
     name: str
     value: float
@@ -50,10 +50,8 @@ class MetricValue(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Done(Message):
-    """A segment has finished its last task for a microbatch and freed its tensors.
-
-    ``squares``: sums of squares of the activations for the network's ``activation_rms`` metrics.
-    """
+    """Reports that a segment has finished its last task for a microbatch and freed its tensors. ``squares``: sums of squares of the
+    activations, for the model's ``activation_rms`` metrics."""
 
     session: SessionId
     instance: Instance
@@ -77,13 +75,13 @@ class Loss(Message):
     microbatch: int
     loss: float
     correct: tuple[int, ...] = ()
-    """Evaluation with ``Tickets.top_k``: the targets that have the highest score and, if it is above 1, those among the
-    ``top_k`` highest. Empty if the cost has no classes, or if the PNode does not count them."""
+    """Top-1 hits and, if ``Tickets.top_k`` is above 1, top-k hits of an evaluation. Empty if the cost has no classes, or if the PNode does
+    not count them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepSummary(Message):
-    """A VNode's folded gradient of one step: sum of squares in float64, and whether it is finite."""
+    """Squared norm (in float64) of a VNode's accumulated gradient of one step, and whether it is finite."""
 
     vnode: VNodeId
     grad_sq: float
@@ -100,7 +98,7 @@ class StepSummaries(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepClose(Message):
-    """The clipping factor of a step. It is deterministic, so a new owner sends the same one."""
+    """The gradient clipping factor of a step. It is deterministic, so a new owner sends the same one."""
 
     session: SessionId
     epoch: Epoch
@@ -111,10 +109,8 @@ class StepClose(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Updated(Message):
-    """VNodes have applied the update of ``step``. Those in ``not_finite`` have non-finite weights, which are never stored.
-
-    ``metrics``: those of gradients and weights that the network names at these VNodes.
-    """
+    """Reports that VNodes have applied the optimizer update of ``step``. Those in ``not_finite`` have non-finite weights, which are never
+    stored. ``metrics``: the model's gradient and weight metrics at these VNodes."""
 
     session: SessionId
     instance: Instance
@@ -127,7 +123,7 @@ class Updated(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportBatch(Message):
-    """Reports of one host that mean the same as one after the other."""
+    """Several reports of one host in one message, equivalent to sending them one by one."""
 
     session: SessionId
     instance: Instance

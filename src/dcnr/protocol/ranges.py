@@ -1,4 +1,4 @@
-"""Sets of microbatches as pairs (first, last), as messages have them."""
+"""Run-length encoding of microbatch indexes as (first, last) pairs, as messages carry them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ Ranges = tuple[tuple[int, int], ...]
 
 
 def ranges(microbatches: Iterable[int]) -> Ranges:
-    """The microbatches in their order; neighbours become one pair."""
+    """Encodes microbatch indexes in their order; consecutive ones become one pair."""
     found: list[tuple[int, int]] = []
     for microbatch in microbatches:
         if found and found[-1][1] + 1 == microbatch:
@@ -19,7 +19,7 @@ def ranges(microbatches: Iterable[int]) -> Ranges:
 
 
 def microbatches(pairs: Sequence[tuple[int, int]], count: int) -> tuple[int, ...] | None:
-    """The microbatches in the order of the pairs. ``None`` if they are not different ones of ``count``."""
+    """Decodes pairs to microbatch indexes, in order. ``None`` if an index is repeated or outside ``range(count)``."""
     if any(not 0 <= first <= last < count for first, last in pairs) or sum(b - a + 1 for a, b in pairs) > count:
         return None
     found = tuple(microbatch for first, last in pairs for microbatch in range(first, last + 1))
@@ -27,7 +27,7 @@ def microbatches(pairs: Sequence[tuple[int, int]], count: int) -> tuple[int, ...
 
 
 def joined(sets: Iterable[Ranges]) -> Ranges:
-    """The microbatches of sets that have none in common, ascending."""
+    """The union of disjoint sets of microbatches, ascending."""
     found: list[tuple[int, int]] = []
     for first, last in sorted(pair for pairs in sets for pair in pairs):
         if found and found[-1][1] + 1 == first:

@@ -10,7 +10,7 @@ from dcnr.protocol.base import Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowsRef(Message):
-    """A reference to rows of a dataset. Columns are returned as tensors of shape [rows, ...] in the given order.
+    """A reference to examples of a dataset. Columns are returned as tensors of shape [rows, ...] in the given order.
 
     A text dataset gives ``tokens`` and ``targets``, int64 [rows, context], ``targets[i] = tokens[i+1]``.
     """
@@ -19,7 +19,7 @@ class RowsRef(Message):
     split: str
     """``train`` or ``validation``."""
     context: int
-    """0 for column datasets."""
+    """Sequence length in tokens; 0 for column datasets."""
     rows: tuple[int, ...]
     columns: tuple[str, ...]
     token: str
@@ -34,12 +34,12 @@ class StateRef(Message):
     size_bytes: int
     token: str
     holder: tuple[Neighbour, ...] = ()
-    """PNodes that keep the object, the one to ask first; empty = it is in the store. Earlier releases only ask the first one."""
+    """PNodes that hold the object, in the order in which to ask; empty = it is in the store. Earlier releases only ask the first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Location(Message):
-    """The place of a VNode, with the addresses of its PNode."""
+    """The PNode and worker that host a VNode."""
 
     vnode: VNodeId
     peer: PeerId
@@ -48,7 +48,7 @@ class Location(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Neighbour(Message):
-    """A PNode of the placement, with its incarnation."""
+    """A PNode to connect to: its id, incarnation and addresses."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -57,7 +57,7 @@ class Neighbour(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CostTargets(Message):
-    """Valid targets of the whole step at one cost VNode: the divisor of its mean."""
+    """Number of valid targets of the whole step at one cost VNode: the divisor of its mean loss."""
 
     vnode: VNodeId
     count: int
@@ -68,7 +68,7 @@ class InlineTensor(Message):
     """A small input tensor by value (generation's prefix, explicit tensors). ``data`` is little endian, row-major."""
 
     column: str
-    """The name of the network's input."""
+    """Name of the model's input."""
     shape: tuple[int, ...]
     dtype: str
     data: bytes
@@ -79,4 +79,4 @@ class OutputRef(Message):
     vnode: VNodeId
     slot: int
     last_position: bool = False
-    """Only the last position of axis 1 is wanted (generation)."""
+    """Whether only the last position of axis 1 is returned, as generation needs."""

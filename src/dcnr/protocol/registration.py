@@ -14,40 +14,39 @@ class Capabilities(Message):
 
     cores: int
     memory_bytes: int
-    """Memory for VNodes: what the volunteer allows, without the program's own needs."""
+    """Memory for VNodes: the volunteer's limit minus the program's own needs."""
     architecture: str
     numeric_class: str
     class_facts: tuple[str, ...]
-    """The inputs of the class's hash in readable form: ``torch=2.13.0+cpu`` ..."""
+    """Inputs of the numeric class's hash in readable form: ``torch=2.13.0+cpu`` ..."""
     gflops: float
     threads: int
     workers: int = 1
     accelerator: str = ""
     catalogue: str = ""
-    """Digest of its node types as the first release makes it: orchestrators of that release compare it."""
+    """Digest of the PNode's node types as the first release computes it: orchestrators of that release compare it."""
     hostname: str = ""
     node_types: tuple[str, ...] = ()
-    """Marks of its node types (:mod:`dcnr.model.compatibility`); none = a PNode of the first release."""
+    """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = a PNode of the first release."""
     features: tuple[str, ...] = ()
-    """What it can do of ``dcnr.session.recipe.FEATURES``."""
+    """Entries of ``dcnr.session.recipe.FEATURES`` that the PNode supports."""
     data_from: tuple[str, ...] = ()
-    """Web servers whose tables it reads itself, as ``HOST`` or ``HOST:PORT``."""
+    """Web servers from which the PNode reads remote tables directly, as ``HOST`` or ``HOST:PORT``."""
     name: str = ""
-    """What its volunteer calls the machine (:mod:`dcnr.membership.names`); '' = nothing was chosen, or it is too old to say it."""
+    """Display name chosen by the volunteer (:mod:`dcnr.membership.names`); '' = none was chosen, or the PNode is too old to send it."""
     contributing_class: str = ""
-    """The numeric class of the process in which it computes for sessions with whole gradients; '' = it cannot contribute."""
+    """Numeric class of the PNode's worker process for data-parallel training; '' = the PNode cannot contribute."""
     upload_limit_bytes_per_s: float = 0.0
-    """What its volunteer lets it send; 0 = no limit."""
+    """Upload rate limit set by the volunteer; 0 = no limit."""
     member_bytes: tuple[int, ...] = ()
-    """The memory of each other machine of the group that it leads. It only counts for sessions with contributors. The PNode registers
-    again when it changes."""
+    """Memory of each group machine that this PNode leads, usable only in data-parallel training. A change makes it register again."""
     member_threads: int = 0
-    """Of all these."""
+    """Total compute threads of the group machines."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Descriptor(Message):
-    """How to reach a peer."""
+    """Identity, addresses and protocol versions of a peer."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -56,12 +55,12 @@ class Descriptor(Message):
     version_min: int
     version_max: int
     relay: bool = False
-    """Others can connect to peers through it."""
+    """Whether the peer relays connections to peers that cannot be dialed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Register(Message):
-    """Unary call of a PNode to an orchestrator, repeated after every new start of either."""
+    """Registers a PNode at an orchestrator: a unary call, repeated after every restart of either."""
 
     descriptor: Descriptor
     capabilities: Capabilities
@@ -80,7 +79,7 @@ class Orchestrators(Message):
 
     addresses: tuple[str, ...]
     continuation: tuple[Signed, ...] = ()
-    """If the store was continued from a mirror: the statement of :mod:`dcnr.session.lineage`. Without a community it has no signature."""
+    """Lineage statement (:mod:`dcnr.session.lineage`), if the store was continued from a mirror. Unsigned without a community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,7 +109,7 @@ class HomeCopied(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain(Message):
-    """Hand over what is hosted and accept nothing new (``on``), or become available again."""
+    """Orders a PNode to hand over its VNodes and accept no new work (``on``), or to become available again."""
 
     on: bool
 
@@ -125,6 +124,6 @@ class MoveRefused(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leave(Message):
-    """A PNode leaves. What it still hosts is lost."""
+    """Announces that a PNode shuts down. VNodes that it still hosts are lost."""
 
     reason: str

@@ -1,4 +1,4 @@
-"""What clients ask about releases (:mod:`dcnr.session.release`). Every request may be repeated."""
+"""Client requests about releases (:mod:`dcnr.session.release`). Every request is idempotent."""
 
 from __future__ import annotations
 
@@ -10,43 +10,43 @@ from dcnr.protocol.base import Message
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListReleases(Message):
     name: str = ""
-    """Of one release: its name, its id or the beginning of it, or ``current``. '' = all."""
+    """Selects one release by name, id, id prefix or ``current``; '' = all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseEntry(Message):
     description: bytes
-    """A :class:`~dcnr.session.release.Release`."""
+    """The serialized :class:`~dcnr.session.release.Release`."""
     added_unix_s: float
     promoted: bool
-    """Whether it is the current one of its model."""
+    """Whether this is the current release of its model."""
     current: bool
-    """Whether it was promoted last, of all."""
+    """Whether this is the most recently promoted release of all models."""
     used_by: tuple[str, ...] = ()
-    """Ids of the sessions that began with it."""
+    """Ids of the sessions that were initialized from the release."""
     model_name: str = ""
-    """As in :attr:`~dcnr.protocol.messages.SessionInfo.model_name`."""
+    """Name under which the model was imported; '' = it was not imported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseList(Message):
     releases: tuple[ReleaseEntry, ...]
-    """The oldest first."""
+    """The matching releases, oldest first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PrepareRelease(Message):
-    """Asks whether there may be such a release, before its weights are uploaded."""
+    """Asks whether a release with this name and model may be created, before its weights are uploaded."""
 
     name: str
     network: str
-    """Id of its model, which must be registered; '' = only the name is checked, and there is no token."""
+    """Id of the release's model, which must be registered; '' = only the name is checked, and there is no token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleasePrepared(Message):
     token: str
-    """For the upload of weights."""
+    """Access token for uploading the weights."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,18 +58,18 @@ class CreateRelease(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromoteSession(Message):
-    """Makes a release of a checkpoint, and the current one of its model. It is a streaming call, because the weights are copied."""
+    """Creates a release from a checkpoint and makes it its model's current one. A streaming call, because the weights are copied."""
 
     session: str
-    """'' = the release exists."""
+    """Session of the checkpoint; '' = promote an existing release."""
     step: int
     release: str
-    """Its name."""
+    """Name of the release."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseProgress(Message):
-    """The last one has the release."""
+    """Progress of creating or promoting a release. The last message of the stream has the release."""
 
     done_bytes: int
     size_bytes: int
@@ -78,21 +78,21 @@ class ReleaseProgress(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollBackModel(Message):
-    """Returns to the release that was the current one of a model before, or else to the one from which the current one was trained.
-    Answered by that release. Refused if there is none."""
+    """Rolls a model back to its previous current release, or else to the release from which the current one was trained. Answered by that
+    release; refused if there is none."""
 
     model: str
-    """Its name."""
+    """Name of the model."""
     release: str
-    """Id of the current one. If it is not that any more, nothing changes."""
+    """Id of the release that is expected to be current. If another one is, nothing changes."""
     force: bool = False
-    """Instead of a refusal, leave the model without a current release, and answer with an empty list. Older orchestrators always do."""
+    """Whether to leave the model without a current release and answer with an empty list, instead of refusing. Older orchestrators do."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteRelease(Message):
     release: str
-    """Its id."""
+    """Id of the release."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

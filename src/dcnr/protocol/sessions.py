@@ -18,11 +18,11 @@ class CreateSession(Message):
     recipe: bytes
     """Canonical JSON of a :class:`~dcnr.session.recipe.Recipe`."""
     nonce: str
-    """Drawn by the client: the same request sent twice makes one session."""
+    """Idempotency key drawn by the client: the same request sent twice creates one session."""
     init_from: str = ""
     """``SESSION[@STEP]``: a commit of another session with the initial weights; empty = init(seed)."""
     name: str = ""
-    """Accepted in place of the session's id."""
+    """Name of the session, accepted in place of its id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,7 +32,7 @@ class SessionCreated(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionQuery(Message):
-    """``session`` is an id, a unique prefix of one, or empty for all (newest last)."""
+    """Asks for the status of sessions. ``session`` is an id, a unique prefix of one, or empty for all (newest last)."""
 
     session: str = ""
 
@@ -66,7 +66,7 @@ class SessionInfo(Message):
     placement: tuple[Location, ...]
     record: bytes = field(repr=False)
     measured: tuple[SegmentTime, ...] = ()
-    """Measured times, without segments that have not finished a microbatch."""
+    """Measured compute times of the segments that have finished a microbatch."""
     owner: PeerId = PeerId("")
     """The orchestrator that owns the session. Only the owner controls it and reports its events."""
     owner_addresses: tuple[str, ...] = ()
@@ -74,16 +74,15 @@ class SessionInfo(Message):
     validation: str = ""
     """Data of the newest ``evaluated`` event as a JSON object; '' = nothing was evaluated."""
     twins: tuple[Twin, ...] = ()
-    """PNodes that compute the same as those in ``placement``."""
+    """Redundant twins of the hosts in ``placement``; in data-parallel training, the second updater."""
     audits: tuple[AuditTally, ...] = ()
-    """By PNode; none without a community."""
+    """Audit counts per PNode; empty without a community."""
     unaudited: tuple[Unaudited, ...] = ()
     faults: tuple[Fault, ...] = ()
     learning_rate: float = 0.0
-    """The highest of the schedule, or that of the steps which were added last. 0 = the orchestrator is too old to tell it."""
+    """Peak learning rate of the schedule, or that of the steps added last. 0 = the orchestrator is too old to send it."""
     model_name: str = ""
-    """The name under which the model was imported; '' = it was not imported. People see it in place of ``network_name``, which the import
-    generates from family and size."""
+    """Name under which the model was imported, shown in place of the generated ``network_name``; '' = it was not imported."""
     init_release: str = ""
     """The name of the release with whose weights the session began; '' = none."""
 
@@ -104,9 +103,9 @@ class ControlSession(Message):
     action: str
     """``stop``, ``suspend``, ``resume``, ``extend`` or ``delete``."""
     steps: int = 0
-    """For ``extend``: the new total."""
+    """New total number of steps, for ``extend``."""
     learning_rate: float = 0.0
-    """For ``extend``: the rate of the added steps; 0 = the one with which the schedule ended."""
+    """Learning rate of the added steps, for ``extend``; 0 = the rate with which the schedule ended."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,20 +130,18 @@ class Garbage(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FollowSession(Message):
-    """Stream of :class:`EventRecord`: StepDone from ``after_step`` + 1 on, and every other event from now on.
-
-    ``step_done`` events are sent once each and in order, across rollbacks. The client drops those that it has seen.
-    """
+    """Subscribes to a session's events: a stream of :class:`EventRecord` with the steps after ``after_step`` and all other events from now
+    on. ``step_done`` events are sent once each and in order, across rollbacks. The client drops those that it has seen."""
 
     session: str
     after_step: int = 0
     evaluations: bool = False
-    """Also send all earlier ``evaluated`` events of the session. Older orchestrators ignore this."""
+    """Whether all earlier ``evaluated`` events of the session are sent too. Older orchestrators ignore this."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FollowEvents(Message):
-    """Stream of :class:`EventRecord`: the stored events after ``after``, then new ones if ``follow``."""
+    """Reads the orchestrator's event log: a stream of :class:`EventRecord` after number ``after``, then new events if ``follow``."""
 
     after: int = 0
     follow: bool = False
@@ -157,7 +154,7 @@ class EventRecord(Message):
     kind: str
     session: str
     data: str
-    """JSON object."""
+    """The event's payload as a JSON object."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +173,7 @@ class Located(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadSession(Message):
-    """Everything that a client needs to check or load a session: record, log, manifests, and a token for its objects."""
+    """Asks for all that a client needs to verify or load a session: record, log, manifests, and access tokens."""
 
     session: str
 
@@ -196,6 +193,6 @@ class SessionFiles(Message):
     commits: tuple[CommitInfo, ...]
     """Commits that are not dropped, ascending."""
     token: str
-    """Token for the session's objects."""
+    """Access token for the session's objects."""
     rows_token: str
-    """Token for rows of the dataset."""
+    """Access token for the dataset's examples."""

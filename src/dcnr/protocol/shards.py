@@ -1,7 +1,7 @@
-"""How sums and weights travel between the PNodes of a session with contributors (:mod:`dcnr.protocol.data_parallel`).
+"""Sharded reduction of gradients and broadcast of weights in data-parallel training (:mod:`dcnr.protocol.data_parallel`).
 
-They are cut into slices, each of which is an object. The owner knows who has which, and gives *orders*: to send one, to get one, or to add
-several. Each order has a number that no other one of the epoch has.
+Both are cut into shards ("slices"), each a content-addressed object. The owner tracks who has which, and gives *orders*: to send a shard,
+to fetch one, or to reduce several. Order numbers are unique within an epoch.
 """
 
 from __future__ import annotations
@@ -16,83 +16,83 @@ from dcnr.protocol.references import Neighbour
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slice(Message):
-    """An object with a part of a sum or of weights."""
+    """A shard: the content-addressed object with one part of a gradient sum or of the weights."""
 
     sha256: Sha256
     size_bytes: int
 
     def is_valid(self) -> bool:
-        """Whether it can be passed on to other PNodes, which use the hash as the name of a file."""
+        """Whether hash and size are well formed. Other PNodes use the hash as a file name."""
         return len(self.sha256) == 64 and set(self.sha256) <= set("0123456789abcdef") and self.size_bytes > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summand(Message):
-    """A slice of a sum that counts."""
+    """One shard of a gradient sum, as an input of a reduction or an update."""
 
     slice: int
-    """Which one it is, from 0."""
+    """Index of the shard, from 0."""
     sha256: Sha256
     microbatches: Ranges
     digest: Sha256 = Sha256("")
-    """Of its numbers, as its contributor has signed it; empty = that one is trusted."""
+    """Digest of the shard's values as its contributor has signed it; empty = the contributor is trusted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transfer(Message):
-    """An order to send an object to ``peer``, or to get it from there."""
+    """An order to send a shard to ``peer``, or to fetch it from there."""
 
     number: int
     step: int
-    """To which the object belongs."""
+    """Step to which the shard belongs."""
     object: Slice
     peer: Neighbour
     token: str = ""
-    """With it, the object is sent to the store of the owner, as evidence."""
+    """Upload token. If it is set, the shard goes to the owner's store as audit evidence."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Addition(Message):
-    """An order to add the same slice of several sums, which have arrived."""
+    """An order to a reducer: add up the same shard of several gradient sums, all of which have arrived."""
 
     number: int
     step: int
     slices: int
-    """Number of slices of a sum."""
+    """Number of shards per gradient sum."""
     summands: tuple[Summand, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exchange(Message):
-    """All orders for a PNode whose outcome the owner does not know. It replaces the one before, so what it does not name is given up."""
+    """All pending orders for a PNode. It replaces the previous message, so an order that it does not list is canceled."""
 
     session: SessionId
     epoch: Epoch
     number: int
-    """In the epoch. Those with a lower one than the newest are ignored."""
+    """Sequence number within the epoch. A message with a lower one than the newest is ignored."""
     send: tuple[Transfer, ...] = ()
     get: tuple[Transfer, ...] = ()
     add: tuple[Addition, ...] = ()
     unused: tuple[Sha256, ...] = ()
-    """Objects that others have sent to this PNode, and that it can delete. They are named once."""
+    """Shards that others have sent to this PNode, and that it can delete. Each is listed only once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome(Message):
-    """The end of an order."""
+    """The result of one transfer or reduction order."""
 
     number: int
     failure: str = ""
-    """Why it has failed; '' = it is done."""
+    """Why the order has failed; '' = it succeeded."""
     total: tuple[Slice, ...] = ()
-    """The result of an :class:`Addition`."""
+    """The reduced shard, for an :class:`Addition`."""
     unusable: tuple[int, ...] = ()
-    """The place of the summand because of which it has failed."""
+    """Index of the summand that made an :class:`Addition` fail."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exchanged(Message):
-    """Sent when an order ends, and again for each :class:`Exchange` that still names it."""
+    """Reports the outcomes of orders: when an order ends, and again for each :class:`Exchange` that still lists it."""
 
     session: SessionId
     epoch: Epoch

@@ -11,15 +11,15 @@ from dcnr.protocol.references import Neighbour
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotAt(Message):
-    """Keep the state after ``step`` and store it. ``step`` is not yet opened. An auditor also stores what enters the step after it. A
-    repetition renews the token."""
+    """Orders a host to snapshot and upload its states after ``step``, which is not yet opened. An auditor also stores the inputs of the
+    next step. A repetition renews the token."""
 
     session: SessionId
     epoch: Epoch
     step: int
     token: str
     guard: tuple[Neighbour, ...] = ()
-    """Another PNode that also keeps the state; empty = it is uploaded to the store."""
+    """The replica holder of a peer snapshot; empty = a checkpoint, which is uploaded to the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,9 +33,8 @@ class SnapshotAnswer(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stored(Message):
-    """The state of a VNode after ``step`` is in the store. Repeated until Committed or Abandoned.
-
-    By an auditor, without ``vnode``: a tensor that has entered ``step`` is in the store."""
+    """Reports that a VNode's state after ``step`` is uploaded. Repeated until ``Committed``, ``Marked`` or ``Abandoned``. From an auditor
+    and without ``vnode``, it means that an input tensor of ``step`` is in the store."""
 
     session: SessionId
     instance: Instance
@@ -44,7 +43,7 @@ class Stored(Message):
     sha256: Sha256
     size_bytes: int
     statement: tuple[Signed, ...] = ()
-    """In a community: the same, signed (:class:`~dcnr.trust.receipts.StoredStateClaim`)."""
+    """Signed form of this report, in a community (:class:`~dcnr.trust.receipts.StoredState`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +56,7 @@ class SnapshotFailed(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Committed(Message):
-    """The checkpoint of ``step`` is committed: older snapshots may be deleted."""
+    """Announces that the checkpoint of ``step`` is committed, so older snapshots may be deleted."""
 
     session: SessionId
     epoch: Epoch
@@ -74,7 +73,7 @@ class Abandoned(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Guard(Message):
-    """Store states of this session for other PNodes, and return them. ``token`` gives access."""
+    """Makes a PNode a replica holder: it stores and serves the session's states for PNodes that present ``token``."""
 
     session: SessionId
     epoch: Epoch
@@ -84,13 +83,13 @@ class Guard(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Marked(Message):
-    """The mark of ``step`` is complete: older states that are not in a commit may be deleted."""
+    """Announces that the peer snapshot of ``step`` is complete, so older states that are not in a commit may be deleted."""
 
     session: SessionId
     epoch: Epoch
     step: int
     keep: tuple[Sha256, ...] = ()
-    """States of the mark that this PNode keeps for others."""
+    """States that this PNode must keep in its snapshot store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,4 +104,4 @@ class RecallStates(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recalling(Message):
     pnodes: int
-    """How many were asked."""
+    """Number of PNodes that were asked."""

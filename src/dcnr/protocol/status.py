@@ -21,40 +21,40 @@ class NodeInfo(Message):
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
-    """green, yellow, red or gone."""
+    """Liveness of the PNode: green, yellow, red or gone."""
     silent_s: float
     memory_free_bytes: int
     vnodes: tuple[str, ...]
     """The hosted VNodes as ``session/vnode``."""
     tasks_done: int = 0
     leaving: bool = False
-    """The PNode leaves or is drained."""
+    """Whether the PNode is leaving or drained."""
     unreachable: tuple[CannotReach, ...] = ()
-    """PNodes to which it could not connect of late."""
+    """PNodes to which this one has recently failed to connect."""
     quarantine: str = ""
-    """Why the community gives it no work."""
+    """Why the PNode is quarantined, and so gets no work; '' = it is not."""
     quarantine_s: float = 0.0
-    """For how much longer."""
+    """Remaining duration of the quarantine."""
     operator: str = ""
-    """Key of the operator who certifies it."""
+    """Key of the operator who certifies the PNode as trusted."""
     untrusted: bool = False
-    """In a community: no operator certifies it, or it is excluded."""
+    """Whether the PNode is untrusted in its community: no operator certifies it, or it is excluded."""
     excluded: bool = False
-    """The community accepts no connection from it: ``dcnr nodes block``, ``dcnr invite revoke --members``."""
+    """Whether the community refuses the PNode's connections (``dcnr nodes block``, ``dcnr invite revoke --members``)."""
     servings: tuple[ServingState, ...] = ()
-    """Models for which it answers questions."""
+    """The PNode's inference replicas."""
     contributions: tuple[ContributorState, ...] = ()
-    """Sessions whose microbatches it could compute."""
+    """The PNode's status in each running data-parallel session."""
     paused: bool = False
-    """Its volunteer has paused it. Then it counts as gone if it hosted what could not move elsewhere."""
+    """Whether the volunteer has paused the PNode. It then counts as gone if it hosted VNodes that could not move elsewhere."""
     upload_bytes_per_s: float = 0.0
-    """The speed of its line with which placement counts; 0 = that of a local one."""
+    """Uplink speed that placement assumes; 0 = that of a local network."""
     upload_source: str = ""
-    """Where that speed is from: measured, limited or assumed."""
+    """Origin of ``upload_bytes_per_s``: measured, limited or assumed."""
     computed_flops: float = 0.0
-    """What it has computed for steps that are done, as far as this orchestrator has seen since its start. Nothing of it is validated."""
+    """The PNode's work on finished steps, as seen by this orchestrator since its start. It is not validated."""
     idle: str = ""
-    """Why unfinished sessions do not use it, as far as that is known."""
+    """Why unfinished sessions do not use the PNode, as far as that is known."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,19 +80,19 @@ class Draining(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetStatus(Message):
     mirrored: str = ""
-    """``community`` or ``work``: first wait for a moment until the mirror has this part of the store."""
+    """Part of the store (``community`` or ``work``) for whose mirroring the response waits briefly."""
     peer: PeerId = PeerId("")
-    """A PNode that wants to know why it is not used."""
+    """The calling PNode, if it asks why it is not used."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MirrorState(Message):
     url: str
     behind_s: float
-    """The mirror has all that the store had so long ago; -1 = it was not complete since the orchestrator's start."""
+    """Replication lag of the mirror; -1 = it has not been complete since the orchestrator's start."""
     problem: str
     copied_bytes: int
-    """By this process."""
+    """Bytes that this orchestrator process has copied to the mirror."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,15 +105,14 @@ class Status(Message):
     store: str
     resident_bytes: int
     unix_s: float = 0.0
-    """The orchestrator's wall clock, so that clients can compare clocks. Nothing is decided by it. 0 = an older orchestrator, which
-    does not send it."""
+    """The orchestrator's wall clock, only for clients to detect clock skew; 0 = an older orchestrator, which does not send it."""
     others: tuple[str, ...] = ()
     """Addresses of the other living orchestrators on its store."""
     community: str = ""
-    """Its id; '' = there is none."""
+    """Id of the orchestrator's community; '' = there is none."""
     mirror: tuple[MirrorState, ...] = ()
-    """One, if the store has a mirror."""
+    """Status of the store's mirror; empty if it has none."""
     idle: str = ""
-    """:attr:`NodeInfo.idle` of the PNode that :class:`GetStatus` names."""
+    """Why sessions do not use the PNode that :class:`GetStatus` names."""
     group_idle: str = ""
-    """The same for the members of its group."""
+    """Why sessions do not use the group machines of that PNode."""
