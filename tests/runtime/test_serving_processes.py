@@ -230,7 +230,7 @@ class Links:
         self.name, self.servings = name, servings
 
     def send(self, peer, message):
-        self.servings[peer].take(self.name, message)
+        self.servings[peer].pass_stage_data(self.name, message)
 
 
 async def test_a_model_that_is_split_gives_the_same_tokens(home, start):
