@@ -187,7 +187,7 @@ def test_a_refusal_comes_before_anything_that_takes_long(tmp_path: Path, monkeyp
         raise AssertionError("the machine was measured first")
 
     monkeypatch.setattr("dcnr.roles.joining.OrchestratorClient", Orchestrators)
-    monkeypatch.setattr("dcnr.roles.pnode.measure_kernels", measured)
+    monkeypatch.setattr("dcnr.roles.capabilities.measure_kernels", measured)
     monkeypatch.setattr("dcnr.system.logs.configure", lambda *_, **__: None)
     monkeypatch.delenv("DCNR_LIFELINE", raising=False)
     invite = Invite(community="c" * 64, addresses=("dead:1", "here:1"), join_key="secret")

@@ -17,7 +17,7 @@ from dcnr.cli.main import app
 from dcnr.errors import Unreachable
 from dcnr.membership.community import COMMUNITY
 from dcnr.membership.invite import Invite
-from dcnr.roles.pnode import PAUSED
+from dcnr.roles.pnode_options import PAUSED
 from dcnr.roles.process import joined_home
 
 ID = "c" * 64

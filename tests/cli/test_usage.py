@@ -462,3 +462,24 @@ def test_an_unknown_type_is_answered_with_the_nearest() -> None:
     assert result.exit_code == 2
     assert "unknown type: found 'liner', expected 'linear'" in result.stderr
     assert dcnr("model", "types", "linear", "--markdown").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("command", "order"),
+    [
+        (
+            "train",
+            "Data: --data Length --steps --batch-size Optimizer: --lr Model: Checkpoints Parallelism: --delay --exact",
+        ),
+        ("pnode", "Connections: --bootstrap Resources: --memory --threads This --home Group --lead --misbehave"),
+        ("join", "Resources: --memory --threads This --name Connections: --listen Group --lead"),
+    ],
+)
+def test_help_groups_options_by_task_with_everyday_ones_first(command: str, order: str) -> None:
+    lines = dcnr(command, "--help").stdout.splitlines()
+    starts = [line.split()[0] for line in lines if line.strip() and not line.startswith("   ")]
+    assert [word for word in starts if word in order.split()] == order.split()
+
+
+def test_a_heading_of_one_command_does_not_reach_others_with_the_same_option() -> None:
+    assert "Resources:" not in dcnr("up", "--help").stdout

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.cli.flags import headings
 from dcnr.cli.gateway import has_packages, is_local
 from dcnr.cli.options import MACHINE_NAME, RELAY, GroupOption, LeadOption, MemoryOption
 from dcnr.cli.parsing import parse_group, parse_listen, parse_memory, parse_proxy, parse_size, typed_invite
@@ -45,6 +46,14 @@ def _home(given: Path | None) -> Path:
     return given or joined_home()
 
 
+@headings(
+    {
+        "Resources": "memory threads up down",
+        "This machine": "name http defaults home",
+        "Connections": "lan listen relay http_proxy",
+        "Group of machines": "lead group",
+    }
+)
 @command
 def join(
     invite: Annotated[
@@ -104,6 +113,7 @@ def join(
     for later starts.
     """
     from dcnr.membership.names import check_machine_name
+    from dcnr.roles.capabilities import usable_cores
     from dcnr.roles.group import run_member
     from dcnr.roles.pnode import run_pnode
     from dcnr.system.home_lock import user_of
@@ -138,7 +148,7 @@ def join(
     options: dict[str, Any] = {
         "listen": parse_listen(chosen["listen"]) if "listen" in chosen else None,
         "memory_bytes": parse_memory(chosen.get("memory")),
-        "threads": chosen.get("threads") or max(1, _cores() // 2),
+        "threads": chosen.get("threads") or max(1, usable_cores() // 2),
         "relay": chosen.get("relay", False),
         "name": chosen.get("name", ""),
         "http_proxy": parse_proxy(chosen.get("http_proxy", "")),
@@ -275,11 +285,6 @@ def _on_lan() -> Invite:
     return communities[0].invite
 
 
-def _cores() -> int:
-    """Cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-
-
 def _rate(text: str | None, option: str) -> float:
     rate = math.inf if text is None else parse_size(text, option)
     if rate < 1000:
@@ -305,7 +310,7 @@ def pause(
     home: HomeOption = None,
 ) -> None:
     """Pause this machine's PNode: it hands over what it computes and takes nothing new, also after a restart."""
-    from dcnr.roles.pnode import PAUSED
+    from dcnr.roles.pnode_options import PAUSED
 
     folder = _home(home)
     _joined(folder)
@@ -325,7 +330,7 @@ def leave(home: HomeOption = None) -> None:
     import psutil
 
     from dcnr.roles.joining import leave as forget
-    from dcnr.roles.pnode import PAUSED
+    from dcnr.roles.pnode_options import PAUSED
     from dcnr.system.home_cleanup import clear
     from dcnr.system.home_lock import user_of
 

@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from dcnr.cli.connection import state_folder
+from dcnr.cli.flags import headings
 from dcnr.cli.options import (
     MACHINE_NAME,
     ORCHESTRATOR,
@@ -37,6 +38,14 @@ from dcnr.membership.invite import is_invite
 from dcnr.pnode.audit.misbehavior_names import TEXTS
 
 
+@headings(
+    {
+        "Connections": "bootstrap listen insecure relay http_proxy",
+        "Resources": "memory threads upload_limit low_priority portable",
+        "This machine": "name home store data_from",
+        "Group of machines": "lead group",
+    }
+)
 @command
 def pnode(
     bootstrap: Annotated[

@@ -333,7 +333,7 @@ def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> d
     from dcnr.cli.processes.recomputing import run_child
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
-    from dcnr.roles.pnode import SERVING_THREADS
+    from dcnr.roles.capabilities import SERVING_THREADS
     from dcnr.roles.serving import threads_for
 
     if not complete:

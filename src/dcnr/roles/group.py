@@ -19,6 +19,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.machine import Member
 from dcnr.protocol.messages import Capabilities
+from dcnr.roles.capabilities import lower_priority, measure_capabilities
 from dcnr.roles.process import Restart, end_process, process_in
 
 if TYPE_CHECKING:
@@ -79,8 +80,6 @@ def run_member(
     process starts again, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
 
     Raises :class:`~dcnr.errors.Refused`, and :class:`~dcnr.errors.Unavailable` (home, memory)."""
-    from dcnr.roles.pnode import lower_priority, measure_capabilities
-
     restart = Restart(restart_with)
     if low_priority:
         lower_priority()

@@ -176,7 +176,7 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
 def check_reachability() -> Iterator[Check]:
     """How others reach the PNodes that run here, as these have found out."""
     from dcnr.membership.reachability import UNREACHABLE
-    from dcnr.roles.pnode import REACHABILITY
+    from dcnr.roles.pnode_options import REACHABILITY
     from dcnr.system.home_lock import user_of
 
     homes = [state_folder() / "joined", state_folder() / "pnode"]

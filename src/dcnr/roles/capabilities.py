@@ -1,0 +1,70 @@
+"""Measures the memory, threads, speed and numeric class that a machine offers. Importing this module does not load torch."""
+
+from __future__ import annotations
+
+import logging
+import os
+import platform
+import socket
+import sys
+
+from dcnr.compute.environment import measure_kernels
+from dcnr.config import LIMITS
+from dcnr.errors import Unavailable
+from dcnr.protocol.messages import Capabilities
+
+logger = logging.getLogger("dcnr.roles.pnode")
+
+SERVING_THREADS = 1, 2, 4, 8
+"""Allowed thread counts of an inference worker. The count is part of the serving class, so a few usual ones let more machines continue each
+other's responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
+_LOW_PRIORITY = 10
+"""Niceness of a low-priority PNode, which then gets a tenth of the processor time of a competing process."""
+
+
+def lower_priority() -> None:
+    """Lowers the scheduling priority of this process. Threads that start later inherit it."""
+    os.nice(max(0, _LOW_PRIORITY - os.nice(0)))
+
+
+def usable_cores() -> int:
+    """Returns the number of logical cores that this process may use."""
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+
+
+def serving_threads(most: int) -> int:
+    """Returns the largest of :data:`SERVING_THREADS` up to ``most``; 0 = up to the physical cores, since matmuls gain nothing from SMT."""
+    import psutil
+
+    most = most or min(usable_cores(), psutil.cpu_count(logical=False) or usable_cores())
+    return max(threads for threads in SERVING_THREADS if threads <= max(most, 1))
+
+
+def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool) -> Capabilities:
+    """Measures what this machine offers. Raises :class:`Unavailable` if there is no memory for VNodes."""
+    numeric_class, class_facts, gflops = measure_kernels(threads, portable)
+    logger.info("numeric class %s, %.1f GFLOP/s", numeric_class, gflops)
+    from dcnr.model.compatibility import catalogue_digest, offered
+    from dcnr.session.recipe import FEATURES, PORTABLE
+    from dcnr.system.memory import available_bytes
+
+    if memory_bytes is None:
+        # The PNodes of a local network share this machine.
+        share = max(2, int(os.environ.get("DCNR_PNODES_HERE", "1")))
+        memory_bytes = available_bytes() // share - LIMITS.pnode_overhead_bytes
+        if memory_bytes <= 0:
+            raise Unavailable("there is no free memory for VNodes; use --memory to offer some anyway")
+    return Capabilities(
+        cores=os.cpu_count() or 1,
+        memory_bytes=memory_bytes,
+        architecture=platform.machine(),
+        numeric_class=numeric_class,
+        class_facts=class_facts,
+        gflops=gflops,
+        threads=threads,
+        catalogue=catalogue_digest(),
+        hostname=socket.gethostname(),
+        node_types=offered(),
+        features=tuple(name for name in FEATURES if portable or name != PORTABLE),
+        contributing_class=numeric_class if threads == 1 else "",
+    )

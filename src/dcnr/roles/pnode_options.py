@@ -1,0 +1,66 @@
+"""The options of a PNode process, and the files in its home through which other commands talk to it."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from dcnr.membership.invite import Invite
+from dcnr.roles.volunteer import Page
+
+PAUSED = "paused"
+"""Name of the file in a PNode's home that pauses the PNode while it exists."""
+REACHABILITY = "reachability.json"
+"""Name of the file in a PNode's home that says how other PNodes reach it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PNodeOptions:
+    """The keywords of ``run_pnode`` are the fields of :class:`dcnr.roles.pnode_options.PNodeOptions`."""
+
+    bootstrap: tuple[str, ...]
+    """Addresses of orchestrators; not used with ``invite``."""
+    home: Path
+    listen: str | None = None
+    """Address to listen on. ``None`` = 127.0.0.1 (in a community, every interface) and the first free port from 50051."""
+    last_port: int = 0
+    """Highest port to try if the port of ``listen`` is in use."""
+    memory_bytes: int | None = None
+    """Memory for VNodes; ``None`` = half of what is available."""
+    threads: int = 1
+    portable: bool = False
+    """Whether to compute with the kernels of the portable numeric class."""
+    insecure: bool = False
+    http_proxy: str = ""
+    upload_bytes_per_s: float = math.inf
+    """Rate limit for sending objects. ``up_bytes_per_s`` and ``down_bytes_per_s`` limit all traffic."""
+    data_from: Sequence[str] = ()
+    """Hosts from which the PNode reads tables directly."""
+    invite: Invite | None = None
+    """Invite of the community that the PNode belongs to, or joins."""
+    up_bytes_per_s: float = math.inf
+    down_bytes_per_s: float = math.inf
+    tell: Callable[[str], None] | None = None
+    """Callback that gets a status line for the volunteer whenever the PNode's activity changes."""
+    relay: bool = False
+    """Whether other peers may use this PNode as a relay."""
+    misbehave: Sequence[str] = ()
+    """Faults to inject (:data:`dcnr.pnode.audit.misbehaving.KINDS`). The process exits unless the charter declares a test network."""
+    store: str | None = None
+    """Folder of the network's store on this machine, to and from which states are copied directly."""
+    low_priority: bool = False
+    name: str = ""
+    """Display name of this machine (:mod:`dcnr.membership.names`)."""
+    serving_threads: int = 0
+    """Maximum number of threads for inference; 0 = one for each core."""
+    lead: str = ""
+    """Address at which this PNode, as a leader, accepts group machines (:mod:`dcnr.roles.group`)."""
+    tell_group: Callable[[str], None] = logging.getLogger("dcnr.roles.pnode").info
+    """Callback that gets status lines about the group: how to join it, and how large it is."""
+    page: Page | None = None
+    """The volunteer's dashboard, in a community. It needs ``tell``."""
+    restart_with: Sequence[str] = ()
+    """Arguments of ``dcnr`` with which the process restarts if its compute thread hangs; empty = its own command line."""

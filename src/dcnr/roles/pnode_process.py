@@ -1,0 +1,362 @@
+"""The wiring of a running PNode: its state machine, connected with the transport, the home folder and the compute workers.
+
+Importing this module loads torch and gRPC, so do it only after :mod:`dcnr.compute.environment` has prepared the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import math
+import os
+import sys
+from collections.abc import Awaitable, Coroutine, Iterator
+from contextlib import suppress
+from dataclasses import asdict, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from dcnr.compute import environment
+from dcnr.compute.backend import TorchBackend
+from dcnr.compute.executor import TorchExecutor
+from dcnr.config import LIMITS
+from dcnr.dataservice.pacer import Pacer
+from dcnr.dataservice.snapshot_store import SnapshotStore, WithholdingSnapshotStore
+from dcnr.errors import DCNRError, NotAdmitted, OldStart, Refused
+from dcnr.ids import PeerId
+from dcnr.inference.processes import PROGRAM, ServingProcesses
+from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member, Pause
+from dcnr.membership.identity import sign
+from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, Verdict, whom_to_ask
+from dcnr.pnode.audit.misbehaving import announced
+from dcnr.pnode.audit.misbehavior_names import WITHHELD
+from dcnr.pnode.continuation import CONTINUATION
+from dcnr.pnode.data_parallel import tasks as model_tasks
+from dcnr.pnode.fence import FENCE
+from dcnr.pnode.pnode import PNodeMachine
+from dcnr.protocol.messages import Capabilities, Register, Registered
+from dcnr.roles.capabilities import serving_threads
+from dcnr.roles.group import lead
+from dcnr.roles.joining import Membership, presence
+from dcnr.roles.pnode_options import PAUSED, REACHABILITY, PNodeOptions
+from dcnr.roles.process import (
+    announce_ready,
+    end_process,
+    host_of,
+    is_loopback,
+    listen_on,
+    open_sources,
+    seed_of,
+    stop_on_signals,
+)
+from dcnr.roles.volunteer import Narrator, Volunteer
+from dcnr.runtime.driver import Driver, Ports
+from dcnr.runtime.forks import FORK_SERVERS
+from dcnr.runtime.machine_name import alias
+from dcnr.runtime.ports import EventSink, ObjectTransfer
+from dcnr.runtime.process_worker import PROGRAM as COMPUTING
+from dcnr.runtime.process_worker import ProcessWorker
+from dcnr.runtime.tensors import CountedTable
+from dcnr.runtime.worker import ThreadWorker
+from dcnr.session.recipe import PORTABLE
+from dcnr.store.folder import FolderStore
+from dcnr.store.nearby import NearbyTransfer
+from dcnr.system.home import HomeFolder
+from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.link import Pace
+from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.reach import Reach
+from dcnr.transport.grpc.relay import Relay
+from dcnr.transport.port_mapping import PortMapper
+
+if TYPE_CHECKING:
+    from dcnr.transport.grpc.group import Leader
+
+logger = logging.getLogger("dcnr.roles.pnode")
+
+_PAUSE_POLL_S = 1.0
+
+
+class PNodeProcess:
+    """The components of one running PNode, and the callbacks between them. :meth:`run` reads from start to shutdown."""
+
+    hub: LinkHub
+
+    def __init__(self, options: PNodeOptions, folder: HomeFolder, capabilities: Capabilities) -> None:
+        self.options, self.folder = options, folder
+        self.table = CountedTable(TorchBackend())
+        self.driver = Driver(self.table, LIMITS)
+        self.pace = Pace(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
+        # A limit for all traffic includes the states.
+        self.pacer = Pacer(options.upload_bytes_per_s) if options.up_bytes_per_s == math.inf else self.pace.up
+        kind = WithholdingSnapshotStore if WITHHELD in options.misbehave else SnapshotStore
+        self.snapshots = kind(folder, LIMITS, self.pacer, self.pace.down)
+        invite = options.invite
+        self.member = None if invite is None else Membership(folder, invite, options.http_proxy, os.environ)
+        self.bootstrap = options.bootstrap if self.member is None else self.member.addresses
+        self.security = None if self.member is None else self.member.security
+        self.capabilities = capabilities if self.member is None else replace(capabilities, hostname=alias())
+        executor, self.liar = TorchExecutor(self.table), None
+        if options.misbehave:
+            from dcnr.roles.misbehaving import Liar
+
+            assert self.security is not None
+            self.liar = Liar(tuple(options.misbehave), executor, self.table, self.security)
+        self.worker = ThreadWorker(self.liar.executor if self.liar else executor, use_idle_time=executor.use_idle_time)
+        self.reach: Reach | None = None
+        self.orchestrators: dict[PeerId, tuple[str, ...]] = {}
+        """Addresses of each orchestrator that has accepted a registration, with the address that was used first."""
+        self.reachability = UNKNOWN
+        self.group_changed = asyncio.Event()
+
+    async def run(
+        self, addresses: list[str], store: FolderStore | None, hang_factor: int, sink: EventSink
+    ) -> tuple[int, str]:
+        """Listens on the first free address and runs until shutdown. Returns the exit code, and the reason if the process must restart."""
+        options, folder, driver, pace = self.options, self.folder, self.driver, self.pace
+        servings = self._serving_processes()
+        self.hub = hub = await listen_on(
+            addresses,
+            folder,
+            "pnode",
+            driver,
+            None,
+            None,
+            self.snapshots,
+            options.http_proxy,
+            self.security,
+            pace=pace,
+            relay=Relay(LIMITS, pace) if options.relay else None,
+            answers=servings,
+        )
+        if not self.capabilities.contributing_class:  # The state machine signs gradient sums with it.
+            await self._measure_contributing_class()
+        machine, leader = self._state_machine(hang_factor), None
+        if options.lead:
+            leader = await lead(options.lead, folder.path, self.capabilities, self._on_group, options.tell_group)
+        hub.tunnels.orchestrator = driver.orchestrator_address
+        mapper = PortMapper()
+        self.reach = None if is_loopback(host_of(hub.listen)) else self._reach(mapper)
+        stop_on_signals(driver)
+        tasks = [asyncio.create_task(work) for work in self._background_work(machine, leader)]
+        for task in tasks:
+            task.add_done_callback(_log_failure)
+        async with DataClient(
+            driver.orchestrator_address,
+            self.table,
+            LIMITS,
+            options.http_proxy,
+            self.pacer,
+            hub.channels,
+            pace.down,
+            hub.uplink,
+        ) as service:
+            transfer = self._transfer(service, store)
+            try:
+                ports = Ports(
+                    links=hub,
+                    home=folder,
+                    sink=sink,
+                    workers=(self.worker, self._data_parallel_worker()),
+                    servings=servings,
+                    check_frame=machine.check_frame,
+                    transfer=transfer,
+                    admit=self.snapshots.admit,
+                    return_memory=environment.return_freed_memory,
+                    register=self._register,
+                )
+                code = await driver.run(machine, ports)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
+                await mapper.close()
+                if leader is not None:
+                    await leader.close()
+        return code, machine.hung
+
+    # --- components ----------------------------------------------------------------------------------------
+
+    def _serving_processes(self) -> ServingProcesses:
+        program = PROGRAM, [str(serving_threads(self.options.serving_threads))], dict(os.environ), sys.stderr
+        # Portable kernels are slower, and a process that has loaded them cannot switch to others.
+        start = partial(FORK_SERVERS.popen_alike, *program)
+        if self.options.portable:
+            start = partial(FORK_SERVERS.popen, *program, None)
+        signing = None if self.member is None else partial(sign, self.folder.key)
+        return ServingProcesses(self.folder, LIMITS, start, self.worker.yield_processor, signing)
+
+    def _data_parallel_worker(self) -> ProcessWorker:
+        """Returns a worker process for data-parallel training, with the kernels of this process and one thread for each microbatch."""
+        portable, table, liar = self.options.portable, self.table, self.liar
+        arguments = [str(self.capabilities.threads), PORTABLE if portable else "best", str(self.folder.path)]
+        variables = dict(os.environ) | environment.variables(1, portable=portable)
+        pack = partial(model_tasks.pack, content=lambda ref: table.backend.view(table.get(ref.handle)))
+        return ProcessWorker(
+            partial(FORK_SERVERS.popen_alike, COMPUTING, arguments, variables, sys.stderr),
+            lambda task: pack(liar.task(task) if liar else task),
+            model_tasks.unpack,
+        )
+
+    async def _measure_contributing_class(self) -> None:
+        """Adds the numeric class of the data-parallel worker to the capabilities. It is that of this process only with one thread."""
+        loop = asyncio.get_running_loop()
+        outcome: asyncio.Future[object] = loop.create_future()
+        worker = self._data_parallel_worker()
+        worker.start(loop, lambda event: None if outcome.done() else outcome.set_result(event))
+        worker.submit(1, model_tasks.Measure(portable=self.options.portable))
+        event = await outcome
+        await asyncio.to_thread(worker.stop, LIMITS.link_grace_s)
+        match event:
+            case Computed(result=model_tasks.Measured(numeric_class=numeric_class)):
+                self.capabilities = replace(self.capabilities, contributing_class=numeric_class)
+            case _:
+                logger.warning("this machine contributes to no session, because its process has failed: %s", event)
+
+    def _state_machine(self, hang_factor: int) -> PNodeMachine:
+        folder, member = self.folder, self.member
+        return PNodeMachine(
+            peer=folder.peer,
+            incarnation=folder.incarnation,
+            capabilities=self.capabilities,
+            bootstrap=self.bootstrap,
+            fence=folder.load(FENCE),
+            continuation=folder.load(CONTINUATION),
+            limits=replace(LIMITS, task_hopeless_factor=LIMITS.task_hopeless_factor * hang_factor),
+            seed=seed_of(folder),
+            community=None if member is None else member.community,
+            presence=None if member is None else presence(member.security, folder),
+        )
+
+    def _reach(self, mapper: PortMapper) -> Reach:
+        return Reach(
+            hub=self.hub,
+            server=self.hub.listen,
+            orchestrators=lambda: whom_to_ask(self.orchestrators.values(), LIMITS.reach_asked),
+            report=self._on_reachability,
+            announce=self._register_again,
+            # Outside a community, anybody could command the PNode through a mapped port.
+            map_port=None if self.member is None else mapper.map,
+            only_confirmed=self.member is not None,
+        )
+
+    def _transfer(self, service: DataClient, store: FolderStore | None) -> ObjectTransfer:
+        """Wraps the client of the data service in the shortcuts and faults that the options ask for."""
+        transfer: ObjectTransfer = service
+        if self.options.data_from:
+            from dcnr.data.remote.direct import DirectTransfer
+
+            # The data service can also read these tables, so the timeout is short.
+            limits = replace(LIMITS, store_request_timeout_s=LIMITS.direct_timeout_s)
+            sources, cache = open_sources(self.options.data_from, only=True, limits=limits), self.folder.path / "tables"
+            transfer = DirectTransfer(service, sources.read, self.table, sources.permission, cache, limits)
+        if store is not None:
+            transfer = NearbyTransfer(transfer, store, LIMITS)
+        return transfer if self.liar is None else self.liar.transfer(transfer)
+
+    # --- registration --------------------------------------------------------------------------------------
+
+    async def _register(self, address: str) -> Registered:
+        if self.member is not None:
+            await _exit_on(NotAdmitted, self.member.join(address))
+        if self.reach is not None:
+            await self.reach.ready(address)
+        return await self._send_registration(address)
+
+    async def _send_registration(self, address: str) -> Registered:
+        self.driver.post(AddressesChanged(addresses=self.hub.descriptor.addresses))
+        async with OrchestratorClient(address, LIMITS, self.options.http_proxy, self.security) as client:
+            capabilities = announced(self.capabilities, tuple(self.options.misbehave))
+            message = Register(descriptor=self.hub.descriptor, capabilities=capabilities)
+            try:
+                reply: Registered = await client.call(message, LIMITS.dial_timeout_s)
+            except OldStart as error:
+                _restart_above(self.folder, error)
+            if self.liar is not None:  # The orchestrator has shown the newest charter.
+                self.liar.check()
+            self.orchestrators[reply.descriptor.peer] = (address, *reply.descriptor.addresses)
+            return reply
+
+    async def _register_again(self) -> None:
+        for addresses in list(self.orchestrators.values()):
+            await self._send_registration(addresses[0])
+
+    def _on_reachability(self, verdict: Verdict) -> None:
+        """Saves how other PNodes reach this one for `dcnr doctor`, and tells the volunteer of a change."""
+        with suppress(OSError):  # The status line reports a full disk.
+            self.folder.persist_own(REACHABILITY, json.dumps(asdict(verdict)).encode())
+        if self.options.tell is not None and verdict.state != self.reachability:
+            reason = f": {verdict.reason}. What helps: {verdict.advice}" if verdict.state == UNREACHABLE else ""
+            self.options.tell(f"for other PNodes, this machine is {verdict.state}{reason}")
+        self.reachability = verdict.state
+
+    def _on_group(self, members: tuple[Member, ...]) -> None:
+        self.driver.post(GroupChanged(members=members))
+        memory, threads = tuple(each.memory_bytes for each in members), sum(each.threads for each in members)
+        self.capabilities = replace(self.capabilities, member_bytes=memory, member_threads=threads)
+        self.group_changed.set()
+
+    # --- background tasks ----------------------------------------------------------------------------------
+
+    def _background_work(self, machine: PNodeMachine, leader: Leader | None) -> Iterator[Coroutine[Any, Any, None]]:
+        options, paused = self.options, self.folder.path / PAUSED
+        yield self._announce_when_joined()
+        yield self._poll_pause()
+        if leader is not None:
+            yield self._announce_group()
+        if self.reach is not None:
+            yield self.reach.run()
+        if options.tell is not None or leader is not None:
+            narrator = Narrator(machine, options.tell or logger.info, self.security, leader.note if leader else None)
+            yield narrator.run()
+            if options.page is not None:
+                yield Volunteer(options.page, narrator, self.capabilities, paused, self.driver.shutdown).serve()
+        if self.liar is not None:
+            yield _exit_on(Refused, self.liar.watch(lambda: machine.activity().orchestrators))
+
+    async def _announce_when_joined(self) -> None:
+        await self.driver.joined.wait()
+        announce_ready(self.hub)
+
+    async def _poll_pause(self) -> None:
+        path, paused = self.folder.path / PAUSED, False
+        while True:
+            if await asyncio.to_thread(path.exists) != paused:
+                paused = not paused
+                self.driver.post(Pause(on=paused))
+            await asyncio.sleep(_PAUSE_POLL_S)
+
+    async def _announce_group(self) -> None:
+        """Registers again whenever the group changes, one call after another so that the newest one wins."""
+        while await self.group_changed.wait():
+            self.group_changed.clear()
+            for addresses in list(self.orchestrators.values()):
+                try:
+                    await self._send_registration(addresses[0])
+                except DCNRError as error:  # The PNode registers again with its next link.
+                    logger.info("%s has not heard of the group: %s", addresses[0], error)
+
+
+async def _exit_on(kind: type[DCNRError], work: Awaitable[object]) -> None:
+    """Awaits ``work``, and ends the process with an error message if it raises ``kind``."""
+    try:
+        await work
+    except kind as error:
+        sys.stderr.write(f"error: {error}\n")
+        end_process(1)
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    """Logs the exception of a background task. The PNode keeps running without the task."""
+    if not task.cancelled() and (error := task.exception()) is not None:
+        logger.error("a background task has failed", exc_info=error)
+
+
+def _restart_above(folder: HomeFolder, error: OldStart) -> NoReturn:
+    """Restarts the process with an incarnation above the one that the orchestrator knows, after the home was restored from a backup."""
+    logger.warning("%s; this home was probably restored from a backup, so the process starts again above that", error)
+    folder.continue_above(error.known)
+    logging.shutdown()
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
