@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 from dcnr.cli.main import app
 from dcnr.cli.show.display import follow
 from dcnr.cli.show.progress import progress_bar
-from dcnr.client.description import Meter, Teller
+from dcnr.client.description import EventFormatter, Meter
 from dcnr.client.validation import Validation
 from dcnr.devtools.faults.screen import PNodeRow, Screen, summarise
 from dcnr.devtools.faults.story import Facts
@@ -124,7 +124,7 @@ def test_vnodes_that_move_together_are_one_line() -> None:
 
     for details in (False, True):
         why = ": half the work" * details
-        teller = Teller(details)
+        teller = EventFormatter(details)
         assert [teller.lines(moved(v, t)) for v, t in (("a", "t"), ("b", "u"), ("c", "t"))] == [[], [], []]
         assert teller.lines(Replaying(first=3, last=5)) == [
             f"2 VNodes moved from ssssssss to tttttttt{why}",
@@ -136,7 +136,7 @@ def test_vnodes_that_move_together_are_one_line() -> None:
 
 def test_the_details_for_a_report_are_told_on_request() -> None:
     def lines(details: bool) -> list[str]:
-        teller = Teller(details)
+        teller = EventFormatter(details)
         return [line for event in (placed, *EVENTS[1:4]) for line in teller.lines(event)]
 
     placed = Placed(index=2, base_step=0, window=1, vnodes={"a": "p"}, why={"a": "it is fast"}, numeric_class="c")

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dcnr.client.ports import Progress, Reading, Toolkit
+from dcnr.client.ports import Progress, ReadOptions, Toolkit
 from dcnr.config import Limits
 from dcnr.errors import NotFound, NotInThisVersion, Unreachable
 from dcnr.ids import DatasetId, Epoch, NetworkId, SessionId
@@ -127,7 +127,7 @@ class FakeNetwork:
         from dcnr.data.text import load_tokenizer, prepare_text
         from dcnr.model.io.yaml_file import load_network
 
-        def prepare(source: Any, reading: Reading, progress: Progress) -> Any:
+        def prepare(source: Any, reading: ReadOptions, progress: Progress) -> Any:
             return prepare_text(
                 source,
                 tokenizer=reading.tokenizer,

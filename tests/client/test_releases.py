@@ -16,7 +16,7 @@ from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt, mlp
 from dcnr.protocol import messages as m
-from dcnr.session.record import Source
+from dcnr.session.record import InitialCheckpoint
 from dcnr.session.release import Release
 from tests.client.fake import QUICK, FakeNetwork, info
 from tests.client.test_run import stored_session
@@ -158,7 +158,7 @@ def test_an_orchestrator_of_an_earlier_version_has_no_releases() -> None:
 def test_the_weights_of_a_session_have_the_defaults_of_the_release_where_it_all_began() -> None:
     """Session `s` continues the weights of session `t`, which began with the release."""
     fake, _ = stored_session()
-    begins = {"s": Source(session=SessionId("t"), step=1, manifest=Sha256("m")), "t": RELEASE.source}
+    begins = {"s": InitialCheckpoint(session=SessionId("t"), step=1, manifest=Sha256("m")), "t": RELEASE.source}
     fake.answers |= {
         m.SessionQuery: lambda asked: m.SessionList(
             sessions=(info(session=asked.session, record=replace(RECORD, init=begins[asked.session]).to_bytes()),)

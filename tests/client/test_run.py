@@ -35,7 +35,7 @@ from dcnr.protocol.messages import (
     SessionQuery,
     Validated,
 )
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.events import Failed, Finished, Placed, SessionEvent, StepDone, Stopped, Waiting
 from dcnr.session.log import manifest_key, object_key
 from dcnr.session.record import Record
@@ -262,7 +262,7 @@ def stored_session() -> tuple[FakeNetwork, np.ndarray]:
     data = save({"param.weight": weight, "optim.weight.exp_avg": np.zeros((2, 3), np.float32)})
     sha256 = Sha256(hashlib.sha256(data).hexdigest())
     state = StoredState(sha256=sha256, size_bytes=len(data), version=5, instance=Instance(2))
-    manifest = Manifest(step=5, states={VNodeId("head"): state}, losses=(), previous=None)
+    manifest = CheckpointManifest(step=5, states={VNodeId("head"): state}, losses=(), previous=None)
     definition, of = trained()
     files = SessionFiles(
         session=SessionId("s"),

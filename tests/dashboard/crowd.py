@@ -7,7 +7,7 @@ import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from dcnr.client.dashboard.watch import Watch
+from dcnr.client.dashboard.watch import DashboardFeed
 from dcnr.config import Limits
 from dcnr.errors import UnknownName, Unreachable
 from dcnr.gateway.application import application
@@ -135,7 +135,7 @@ class AnyName(Network):
 async def served(crowd, access=LOCAL, port=0, model=None):
     """The address of a gateway in this process."""
     with socket.create_server(("127.0.0.1", port)) as listener:
-        async with Watch(crowd) as watch:
+        async with DashboardFeed(crowd) as watch:
             server = server_of(application(AnyName(model or Model()), access, crowd.limits, watch))
             serving = asyncio.create_task(server.serve([listener]))
             try:

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from dcnr.client.dashboard import watch
-from dcnr.client.dashboard.runs import Curve, Samples
+from dcnr.client.dashboard.runs import Curve, SparseCurve
 from dcnr.gateway.dashboard import STATIC, patch
 from dcnr.gateway.middleware import Access
 from dcnr.protocol import messages as m
@@ -26,7 +26,7 @@ REGAINED = e.RecoveryPhase(phase="detected", ms=1000.0), e.RecoveryPhase(phase="
 @asynccontextmanager
 async def watched(crowd):
     """A function that waits for a state."""
-    async with watch.Watch(crowd) as watching, aclosing(watching.states(keyed=True)) as states:
+    async with watch.DashboardFeed(crowd) as watching, aclosing(watching.states(keyed=True)) as states:
 
         async def state(condition=lambda state: True):
             while not condition(found := await anext(states)):
@@ -168,7 +168,7 @@ async def test_a_session_that_waits_is_a_problem_with_the_names_of_machines():
 
 async def test_nothing_is_asked_or_kept_when_nobody_looks(monkeypatch):
     monkeypatch.setattr(watch, "LINGER", 1)
-    async with watch.Watch(Crowd()) as watching:
+    async with watch.DashboardFeed(Crowd()) as watching:
         for _ in range(2):
             async with aclosing(watching.states(keyed=True)) as states:
                 assert (await anext(states))["sessions"]
@@ -218,7 +218,7 @@ def test_a_curve_has_no_point_that_json_lacks():
 
 
 def test_too_many_evaluations_are_thinned_out_whatever_their_order():
-    forward, backward = Samples(10), Samples(10)
+    forward, backward = SparseCurve(10), SparseCurve(10)
     for step in range(1, 101):
         forward.add(7 * step, float(step))
         for _ in range(2):

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.client.ports import Prepared, Reading
+from dcnr.client.ports import Prepared, ReadOptions
 from dcnr.data.tables.combined import sources
 from dcnr.data.tables.files import Table, read_table, read_tables
 from dcnr.data.tables.prepare import prepare_columns, table_of
@@ -23,7 +23,7 @@ ROWS = "0,5.1,3.5,16777217,rose,7\n1,4.9,3,2,iris,8\n"
 
 
 def prepare(source: Any, **how: Any) -> Prepared:
-    return TOOLKIT.prepare(source, Reading(**{"split": 0.0, "name": "same"} | how), lambda *_: None)
+    return TOOLKIT.prepare(source, ReadOptions(**{"split": 0.0, "name": "same"} | how), lambda *_: None)
 
 
 def read(folder: Path, content: str, **options: Any) -> Table:

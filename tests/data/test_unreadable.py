@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.client.ports import Prepared, Reading
+from dcnr.client.ports import Prepared, ReadOptions
 from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT
 
@@ -18,7 +18,7 @@ SAVED = "Save text in an older encoding as UTF-8: `iconv -f WINDOWS-1252 -t UTF-
 
 
 def prepare(source: Path, **how: object) -> Prepared:
-    return TOOLKIT.prepare(source, Reading(tokenizer="bytes", name="a", **how), lambda *_: None)  # type: ignore[arg-type]
+    return TOOLKIT.prepare(source, ReadOptions(tokenizer="bytes", name="a", **how), lambda *_: None)  # type: ignore[arg-type]
 
 
 def write(folder: Path, **files: bytes) -> Path:

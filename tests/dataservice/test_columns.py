@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.client.ports import DataSource, Prepared, Reading
+from dcnr.client.ports import DataSource, Prepared, ReadOptions
 from dcnr.data import text
 from dcnr.data.tables.files import read_table, read_tables
 from dcnr.data.tables.prepare import prepare_columns
@@ -27,7 +27,7 @@ Y = np.array([3, 1, 2, 0])
 
 
 def prepare(source: DataSource, **how: Any) -> Prepared:
-    return TOOLKIT.prepare(source, Reading(**{"tokenizer": "bytes"} | how), lambda *_: None)
+    return TOOLKIT.prepare(source, ReadOptions(**{"tokenizer": "bytes"} | how), lambda *_: None)
 
 
 def write(path: Path, content: str | bytes) -> Path:
@@ -381,17 +381,17 @@ def test_a_table_of_few_different_rows_says_how_many_are_held_out() -> None:
 def test_labels_that_people_may_mean_as_one_class_are_named(tmp_path: Path) -> None:
     path = tmp_path / "iris.csv"
     path.write_text("x,species\n1.5,setosa\n2.5,Setosa\n3.5,setosa.\n4.5,virginica\n", encoding="utf-8")
-    told = TOOLKIT.prepare(path, Reading(classes=("species",)), lambda *_: None).understood
+    told = TOOLKIT.prepare(path, ReadOptions(classes=("species",)), lambda *_: None).understood
     assert told["similar labels"] == "species: 'Setosa' and 'setosa' and 'setosa.' are different classes"
     path.write_text("x,species\n1.5,setosa\n2.5,virginica\n", encoding="utf-8")
-    assert "similar labels" not in TOOLKIT.prepare(path, Reading(classes=("species",)), lambda *_: None).understood
+    assert "similar labels" not in TOOLKIT.prepare(path, ReadOptions(classes=("species",)), lambda *_: None).understood
 
 
 def test_known_labels_keep_their_numbers_and_new_ones_come_after_them(tmp_path: Path) -> None:
     """Text in such a column is numbered without being asked for; numbers there stay as they are."""
     path = tmp_path / "more.csv"
     path.write_text("x,kind\n1.5,cat\n2.5,ant\n3.5,dog\n4.5,cat\n", encoding="utf-8")
-    known = Reading(split=0.0, labels={"kind": ("bird", "cat", "dog"), "absent": ("a",)})
+    known = ReadOptions(split=0.0, labels={"kind": ("bird", "cat", "dog"), "absent": ("a",)})
     prepared = TOOLKIT.prepare(path, known, lambda *_: None)
     manifest = Manifest.from_bytes(prepared.manifest)
     assert [(entry.column, entry.labels) for entry in manifest.classes] == [("kind", ("bird", "cat", "dog", "ant"))]

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from dcnr.client.ports import Reading
+from dcnr.client.ports import ReadOptions
 from dcnr.data.tables.files import READERS
 from dcnr.dataservice.file_kinds import common_kind, is_data, is_table, kind_of
 from dcnr.errors import InvalidData, UsageError
@@ -17,7 +17,7 @@ from dcnr.session.dataset import Manifest
 
 
 def prepare(source: Path, **how: object) -> Manifest:
-    return Manifest.from_bytes(TOOLKIT.prepare(source, Reading(**how), lambda *_: None).manifest)  # type: ignore[arg-type]
+    return Manifest.from_bytes(TOOLKIT.prepare(source, ReadOptions(**how), lambda *_: None).manifest)  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def test_the_names_of_files_decide_what_is_held_out(
         path.write_text(("x\n" if suffix == "csv" else "") + "".join(row.format(number) for number in numbers))
     named = [tmp_path / f"{name}.{suffix}" for name in ("test", "train", "val")]
     found = [
-        TOOLKIT.prepare(source, Reading(tokenizer="bytes", name="a"), lambda *_: None)
+        TOOLKIT.prepare(source, ReadOptions(tokenizer="bytes", name="a"), lambda *_: None)
         for source in (tmp_path, named, str(tmp_path / "*"))
     ]
     assert len({prepared.manifest for prepared in found}) == 1

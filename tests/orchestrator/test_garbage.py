@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Entry, manifest_key, object_key, objects_prefix
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage
@@ -46,7 +46,7 @@ def named(stage: Stage) -> set[str]:
         object_key(session, state.sha256)
         for commit in stage.checkers.state.commits
         if commit.manifest is not None
-        for state in Manifest.from_bytes(objects[manifest_key(session, commit.manifest)]).states.values()
+        for state in CheckpointManifest.from_bytes(objects[manifest_key(session, commit.manifest)]).states.values()
     }
 
 

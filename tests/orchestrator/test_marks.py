@@ -14,7 +14,7 @@ from dcnr.ids import SessionId, Sha256
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.commits import RestorePoint
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Entry, manifest_key
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage
@@ -91,9 +91,9 @@ def bases(stage: Stage, kind: str = "Rollback") -> list[int]:
     return [int(e.body["folded"]["base"][0]) for e in entries(stage) if e.kind.value == kind]
 
 
-def manifest(stage: Stage, entry: Entry) -> Manifest:
+def manifest(stage: Stage, entry: Entry) -> CheckpointManifest:
     sha256 = Sha256(entry.body["folded"]["base"][1])
-    return Manifest.from_bytes(stage.world.store.objects[manifest_key(session_of(stage), sha256)], sha256)
+    return CheckpointManifest.from_bytes(stage.world.store.objects[manifest_key(session_of(stage), sha256)], sha256)
 
 
 def told(stage: Stage, kind: str) -> list[str]:

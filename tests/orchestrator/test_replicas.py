@@ -35,7 +35,7 @@ from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Author, SessionState
 from dcnr.session.recipe import FEATURES, Recipe
 from dcnr.session.release import weights_key
@@ -135,7 +135,7 @@ class Bench:
             for vnode, info in self.network.vnodes.items()
             if info.parameters
         }
-        manifest = Manifest(step=self.step, states=states, losses=(), previous=None)
+        manifest = CheckpointManifest(step=self.step, states=states, losses=(), previous=None)
         return Weights(
             owner=self.owner,
             step=self.step,

@@ -10,7 +10,7 @@ import pytest
 
 from dcnr.ids import SessionId
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_prefix, manifest_key, object_key, record_key
 from dcnr.session.recipe import Constant, Recipe
 from tests.orchestrator.test_succession import LEASE_S, a_stage, ask, entries, info, kinds, machine, session_of
@@ -102,7 +102,7 @@ def test_more_steps_after_a_damaged_last_checkpoint_begin_at_an_older_one(damage
     sha256 = next(entry.body["manifest"] for entry in reversed(entries(stage)) if entry.kind == "Commit")
     key = manifest_key(session, sha256)
     if damaged == "object":
-        states = Manifest.from_bytes(stage.world.store.objects[key], sha256).states
+        states = CheckpointManifest.from_bytes(stage.world.store.objects[key], sha256).states
         key = object_key(session, next(iter(states.values())).sha256)
     stage.world.store.damage(key, missing=False)
     stage.world.watch.causes += 1

@@ -26,7 +26,7 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Author, Base, SessionState
 from dcnr.session.recipe import FEATURES, Recipe
@@ -290,7 +290,7 @@ def test_a_host_that_has_dropped_its_ticket_costs_an_attempt_and_blames_nobody(h
 def a_trained_generator() -> Bench:
     bench = Bench(network=a_generator())
     commit = Base(step=1, manifest=Sha256("0" * 64))
-    bench.owner.commits.manifests[Sha256("0" * 64)] = Manifest(
+    bench.owner.commits.manifests[Sha256("0" * 64)] = CheckpointManifest(
         step=1,
         states={
             v: StoredState(sha256=Sha256("1" * 64), size_bytes=1, version=1, instance=Instance(2))

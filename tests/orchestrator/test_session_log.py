@@ -128,7 +128,7 @@ def test_entries_are_appended_one_at_a_time_in_their_order() -> None:
     shelf.settle()
     assert done == [1, 2, 3]
     assert log.state == replace(add_up(list(shelf.objects.values())), last=LogIndex(3))
-    assert log.state.state == "running"
+    assert log.state.status == "running"
 
 
 def test_before_its_first_acquire_an_owner_reads_on_past_late_entries_of_its_earlier_start() -> None:
@@ -136,7 +136,7 @@ def test_before_its_first_acquire_an_owner_reads_on_past_late_entries_of_its_ear
     log, shelf, lost = an_owner(late)
     shelf.effects.flows.start(log.acquire())
     shelf.settle()
-    assert (log.state.epoch, log.state.owner, log.state.state, lost) == (3, ME, "stopped", [])
+    assert (log.state.epoch, log.state.owner, log.state.status, lost) == (3, ME, "stopped", [])
 
 
 @pytest.mark.parametrize("kind", [Kind.ACQUIRE, Kind.STOP])

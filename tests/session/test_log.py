@@ -10,7 +10,7 @@ import pytest
 from dcnr.errors import ProtocolError, Refused
 from dcnr.ids import Epoch, Incarnation, Instance, LogIndex, PeerId, Sha256, VNodeId
 from dcnr.session import tokens
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import CORRECTING, Author, Base, Entry, Extension, Kind, SessionState, Spot, apply_entry, placed
 
 ME = Author(peer=PeerId("me"), incarnation=Incarnation(boot=1, nonce="a"))
@@ -43,7 +43,7 @@ def add_up(entries: list[Entry]) -> SessionState:
 
 def test_a_log_adds_up() -> None:
     state = add_up(history())
-    assert (state.last, state.epoch, state.instance, state.state) == (5, 1, 2, "running")
+    assert (state.last, state.epoch, state.instance, state.status) == (5, 1, 2, "running")
     assert state.placement == {VNodeId("v"): SPOT}
     assert state.commits == (Base(step=10, manifest=Sha256("m10")),)
     assert state.newest().step == 10
@@ -60,7 +60,7 @@ def test_reading_may_start_at_an_entry_that_sums_up() -> None:
 
 def test_orchestrators_of_the_first_release_cannot_read_a_state_with_extensions() -> None:
     """They need its key ``state``."""
-    extended = SessionState(state="running", extensions=(Extension(steps=5, learning_rate=0.1),))
+    extended = SessionState(status="running", extensions=(Extension(steps=5, learning_rate=0.1),))
     assert SessionState().to_json().keys() - extended.to_json().keys() == {"state"}
     assert add_up([entry(1, Kind.ACQUIRE, {"folded": extended.to_json()})]).extensions == extended.extensions
 
@@ -104,15 +104,15 @@ def test_a_folded_state_that_is_none_is_refused(folded: Any) -> None:
 @pytest.mark.parametrize("data", [b"", b"[]", b"{}", b'{"states":5}', b"[" * 100_000])
 def test_invalid_bytes_are_no_manifest(data: bytes) -> None:
     with pytest.raises(ProtocolError, match="malformed manifest"):
-        Manifest.from_bytes(data)
+        CheckpointManifest.from_bytes(data)
 
 
 def test_a_manifest_survives_its_bytes_and_no_change_of_them() -> None:
     stored = StoredState(sha256=Sha256("0" * 64), size_bytes=3, version=5, instance=Instance(2))
-    manifest = Manifest(step=5, states={VNodeId("v"): stored}, losses=((4, 0.1), (5, 1 / 3)), previous=None)
-    assert Manifest.from_bytes(manifest.to_bytes(), manifest.sha256) == manifest
+    manifest = CheckpointManifest(step=5, states={VNodeId("v"): stored}, losses=((4, 0.1), (5, 1 / 3)), previous=None)
+    assert CheckpointManifest.from_bytes(manifest.to_bytes(), manifest.sha256) == manifest
     with pytest.raises(ProtocolError, match="hash is not"):
-        Manifest.from_bytes(manifest.to_bytes() + b" ", manifest.sha256)
+        CheckpointManifest.from_bytes(manifest.to_bytes() + b" ", manifest.sha256)
 
 
 WHOLE = {
@@ -136,9 +136,9 @@ EXPECTED = {VNodeId("a"): 5, VNodeId("b"): 5, VNodeId("frozen"): 0}
     ],
 )
 def test_an_empty_or_mixed_manifest_is_none(states: dict[VNodeId, StoredState], step: int, reason: str) -> None:
-    Manifest(step=5, states=WHOLE, losses=(), previous=None).check(5, EXPECTED)
+    CheckpointManifest(step=5, states=WHOLE, losses=(), previous=None).check(5, EXPECTED)
     with pytest.raises(ProtocolError, match=reason):
-        Manifest(step=step, states=states, losses=(), previous=None).check(5, EXPECTED)
+        CheckpointManifest(step=step, states=states, losses=(), previous=None).check(5, EXPECTED)
 
 
 def test_a_token_is_for_one_scope_one_process_and_a_while() -> None:

@@ -9,14 +9,14 @@ import pytest
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import SessionId, Sha256
-from dcnr.session.record import Record, Source
+from dcnr.session.record import InitialCheckpoint, Record
 from tests.records import RECORD as SMALL
 
 RECORD = replace(SMALL, rows_validation=3, groups=(("a", "b"),), catalogue="c", created_unix_s=1.5)
 
 
-@pytest.mark.parametrize("init", [None, Source(session=SessionId("s"), step=7, manifest=Sha256("0" * 64))])
-def test_a_record_survives_its_bytes(init: Source | None) -> None:
+@pytest.mark.parametrize("init", [None, InitialCheckpoint(session=SessionId("s"), step=7, manifest=Sha256("0" * 64))])
+def test_a_record_survives_its_bytes(init: InitialCheckpoint | None) -> None:
     record = replace(RECORD, init=init)
     assert Record.from_bytes(record.to_bytes()) == record
 

@@ -8,14 +8,14 @@ import pytest
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import NetworkId, Sha256, VNodeId
-from dcnr.session.record import Source
-from dcnr.session.release import CURRENT, Release, Releases, Weights, check_release_name, release_in
+from dcnr.session.record import InitialCheckpoint
+from dcnr.session.release import CURRENT, Release, Releases, WeightsObject, check_release_name, release_in
 
 RELEASE = Release(
     name="owner/name",
     network=NetworkId("a" * 64),
     network_name="gpt",
-    weights={VNodeId("v"): Weights(sha256=Sha256("b" * 64), size_bytes=9)},
+    weights={VNodeId("v"): WeightsObject(sha256=Sha256("b" * 64), size_bytes=9)},
     generation={"eos_token_id": [1]},
     origin={"session": "s", "step": 5},
 )
@@ -51,7 +51,7 @@ def test_entries_that_came_too_late_change_nothing() -> None:
 def test_a_release_is_its_bytes() -> None:
     assert Release.from_bytes(RELEASE.to_bytes()) == RELEASE
     assert release_in(RELEASE.source) == RELEASE.id
-    assert release_in(Source(session="s", step=1, manifest=Sha256("c"))) == release_in(None) == ""  # type: ignore[arg-type]
+    assert release_in(InitialCheckpoint(session="s", step=1, manifest=Sha256("c"))) == release_in(None) == ""  # type: ignore[arg-type]
     with pytest.raises(ProtocolError, match="canonical"):
         Release.from_bytes(RELEASE.to_bytes() + b" ")
     for name in ("", CURRENT, "a@1", "-a", "a" * 101):

@@ -1,13 +1,13 @@
 import pytest
 
 from dcnr.model.analysis import analyse
-from dcnr.session.shards import slice_count, sum_bytes, trained_values, update_bytes
+from dcnr.session.shards import shard_count, sum_bytes, trained_values, update_bytes
 from tests.numerics.networks import gpt
 
 
 @pytest.mark.parametrize(("values", "count"), [(0, 1), (1, 1), (100, 1), (101, 2), (3200, 32), (10**12, 32)])
 def test_there_is_at_least_one_slice_and_at_most_32(values, count):
-    assert slice_count(values, 100) == count
+    assert shard_count(values, 100) == count
 
 
 def test_all_parameters_of_a_model_without_frozen_nodes_are_trained():

@@ -95,7 +95,7 @@ def add(
 ) -> None:
     """Register a dataset and print its handle. What was found in the files is printed on standard error."""
     from dcnr.client.fitting import is_files
-    from dcnr.client.ports import Reading
+    from dcnr.client.ports import ReadOptions
     from dcnr.roles.client import check_reading
     from dcnr.session.dataset import Manifest
 
@@ -119,7 +119,7 @@ def add(
         "dask": dask,
         "copy": copy,
     }
-    check_reading(paths, Reading(**choices))
+    check_reading(paths, ReadOptions(**choices))
     with open_client(network, data_from) as net, progress_bar() as progress:
         dataset = net.add_data(paths, **choices, like=like, on_progress=progress, on_understood=print_understood)
         replaced = Manifest.from_bytes(net.dataset(dataset)[1]).replaced

@@ -25,7 +25,7 @@ from dcnr.membership.invite import Invite, is_invite, parse_invite
 from dcnr.runtime.durable import replacing
 
 if TYPE_CHECKING:
-    from dcnr.roles.volunteer import Page
+    from dcnr.roles.volunteer import DashboardOptions
 
 _KEPT_FILE = "join.json"
 """The file in the home of a PNode with the options of `dcnr join`."""
@@ -206,9 +206,9 @@ def _page_address(text: str) -> str:
 
 
 @contextmanager
-def _page(address: str, folder: Path) -> Iterator[Page]:
+def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
     """Raises :class:`~dcnr.errors.AddressInUse`."""
-    from dcnr.roles.volunteer import Page
+    from dcnr.roles.volunteer import DashboardOptions
     from dcnr.roles.web import address_of, listening
 
     variables = dict(os.environ)  # The PNode sets some for its number of threads.
@@ -223,7 +223,7 @@ def _page(address: str, folder: Path) -> Iterator[Page]:
             arguments = (f"--{name}={value}" for name, value in options.items())
             os.execve(sys.executable, [sys.executable, "-P", "-m", "dcnr.cli.main", "join", *arguments], variables)
 
-        yield Page(listener=listener, restart=restart)
+        yield DashboardOptions(listener=listener, restart=restart)
 
 
 def _tell(sentence: str) -> None:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dcnr.client.blocking import Run
-    from dcnr.session.record import Source
+    from dcnr.session.record import InitialCheckpoint
 
 app = typer.Typer(help="List, compare, control, verify and delete training runs.", no_args_is_help=True)
 
@@ -458,7 +458,7 @@ def _read(run: Run) -> ComparedSession:
     )
 
 
-def _init_from(source: Source | None, release_name: str) -> str | None:
+def _init_from(source: InitialCheckpoint | None, release_name: str) -> str | None:
     """The initial weights of a session as ``--init-from`` takes them."""
     from dcnr.session.release import release_in
 

@@ -147,7 +147,7 @@ def train(
     """Train a model and show the progress. Ctrl-C detaches; the session continues."""
     from dcnr.cli.show.display import follow_or_detach
     from dcnr.client.fitting import is_files
-    from dcnr.client.ports import Reading
+    from dcnr.client.ports import ReadOptions
     from dcnr.model.node_type import PRECISIONS
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
@@ -177,7 +177,7 @@ def train(
     written = read_model(model)
     from_files = is_files(data)
     if from_files:
-        check_reading([data], Reading(tokenizer=options.get("tokenizer") or "bytes", classes=parse_names(classes)))
+        check_reading([data], ReadOptions(tokenizer=options.get("tokenizer") or "bytes", classes=parse_names(classes)))
     if log_dir is not None:  # After all other checks, because this creates the folder.
         from dcnr.cli.show.log_dir import prepare
 

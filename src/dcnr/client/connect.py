@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dcnr.client import numbering
-from dcnr.client.fitting import Fitting, as_names, is_files, prepare, upload
-from dcnr.client.ports import DataSource, Model, Progress, Reading, Understood
+from dcnr.client.fitting import DataFitter, as_names, is_files, prepare, upload
+from dcnr.client.ports import DataSource, Model, Progress, ReadOptions, Understood
 from dcnr.client.releases import ReleaseRequests
 from dcnr.client.requests import PREFIX_LEAST, named
 from dcnr.client.run import AsyncRun
@@ -132,7 +132,7 @@ class AsyncClient(ReleaseRequests):
         ``on_progress`` is called with what is being done, the bytes that are done, and all bytes (0 = not known).
         ``on_understood`` is called before the upload with what was found in the data.
         """
-        reading = Reading(
+        reading = ReadOptions(
             tokenizer=tokenizer,
             name=name,
             split=split,
@@ -184,7 +184,7 @@ class AsyncClient(ReleaseRequests):
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
-        fitting = Fitting(client=self, written=definition, recipe=recipe, options=options, learned=learned)
+        fitting = DataFitter(client=self, written=definition, recipe=recipe, options=options, learned=learned)
         if isinstance(data, str) and not is_files(data):
             dataset, choice = await fitting.stored(data)
         else:

@@ -139,7 +139,7 @@ def plain_reasons(why: str) -> str:
     return _FIGURES.sub(r"its speed and memory fit \1 of the work", why)
 
 
-class Teller:
+class EventFormatter:
     """Turns events into lines. VNodes that move together, often dozens, become one line, and so do the phases of a recovery."""
 
     def __init__(self, details: bool = False) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from dcnr.client import numbering
 from dcnr.client.background import in_background
-from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, Reading, Toolkit
+from dcnr.client.ports import REMARKS, DataCalls, DataSource, Prepared, Progress, ReadOptions, Toolkit
 from dcnr.client.requests import Requests
 from dcnr.client.train_options import TrainOptions
 from dcnr.client.values import check_values
@@ -34,7 +34,7 @@ BYTE_TOKENS = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fitting:
+class DataFitter:
     """How :meth:`~dcnr.client.connect.AsyncClient.train` was asked to read its data."""
 
     client: Requests
@@ -51,7 +51,7 @@ class Fitting:
         made = made_of_several(columns)
         wanted = {name: name if name in made else str(given) for name, given in columns.items()}
         read = applied(self.written, tuple(wanted.items()))
-        reading = Reading(
+        reading = ReadOptions(
             tokenizer=options.tokenizer or f"bpe:{max(_vocabulary(definition), BYTE_TOKENS)}",
             named=(*(entry.column for entry in read.inputs), *(cost.target for cost in read.costs)),
             columns=made,
@@ -143,7 +143,7 @@ def is_files(source: str) -> bool:
     return "://" in source or Path(os.path.expanduser(source)).exists() or glob.has_magic(source)
 
 
-async def prepare(toolkit: Toolkit, source: DataSource, reading: Reading, on_progress: Progress | None) -> Prepared:
+async def prepare(toolkit: Toolkit, source: DataSource, reading: ReadOptions, on_progress: Progress | None) -> Prepared:
     """Prepare a dataset in a thread. Raises :class:`UsageError` for a single array."""
     if hasattr(source, "__array__"):
         raise UsageError(

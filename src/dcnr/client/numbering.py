@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dcnr.client.ports import Reading
+from dcnr.client.ports import ReadOptions
 from dcnr.client.requests import Requests
 from dcnr.errors import CorruptObject, NotFound, UnknownName
 from dcnr.model.graph import Definition
@@ -49,7 +49,7 @@ async def _manifest(client: Requests, dataset: str) -> Manifest | None:
         return None
 
 
-async def like(client: Requests, name: str, reading: Reading) -> Reading:
+async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions:
     """``reading`` with the numbers of a session or release. Raises :class:`NotFound` if those of its classes were deleted."""
     found = await learned(client, name)
     if found.manifest is None and not found.tokenizer:
@@ -60,8 +60,8 @@ async def like(client: Requests, name: str, reading: Reading) -> Reading:
 
 
 async def numbered(
-    client: Requests, found: Learned, reading: Reading, columns: Wanted, *, tokenized: bool = False
-) -> Reading:
+    client: Requests, found: Learned, reading: ReadOptions, columns: Wanted, *, tokenized: bool = False
+) -> ReadOptions:
     """``reading`` with the numbers of ``found``. ``columns``: see :meth:`~dcnr.session.numbering.Learned.labels`. ``tokenized``: the
     user has chosen the tokenizer."""
     reading = replace(reading, labels=found.labels(columns))

@@ -17,7 +17,7 @@ from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, Ses
 Reply = TypeVar("Reply", bound=Message)
 
 
-class Orchestrators:
+class OrchestratorPool:
     """``address``: of one orchestrator, or of several that share a store, separated by commas. Requests about a session go to
     its owner."""
 

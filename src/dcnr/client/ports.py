@@ -86,7 +86,7 @@ REMARKS = ("read as", "new labels", "similar labels", "left out", "missing", "he
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reading:
+class ReadOptions:
     """How data are read: see the arguments of :meth:`dcnr.client.connect.AsyncClient.add_data`."""
 
     tokenizer: str = "bpe:4096"
@@ -200,7 +200,7 @@ class Toolkit:
 
     open_calls: Callable[[str], Calls]
     open_data: Callable[[str], DataCalls]
-    prepare: Callable[[DataSource, Reading, Progress], Prepared]
+    prepare: Callable[[DataSource, ReadOptions, Progress], Prepared]
     """Prepares a dataset, which takes as long as its size demands."""
     read_rows: Callable[[Path, Mapping[str, tuple[str, ...]], ChooseColumns], Mapping[str, Any]]
     """Reads a file for a forward pass: an array for each input. Gets the labels that have numbers, by column."""

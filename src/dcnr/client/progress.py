@@ -12,7 +12,7 @@ from html import escape
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from dcnr.client.description import Meter, Teller
+from dcnr.client.description import EventFormatter, Meter
 from dcnr.session.events import SessionEvent, StepDone
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def progress_bar(wanted: bool = True) -> Iterator[Update]:
 def session_bar(steps: int, step: int, wanted: bool = True, done: int = 0) -> Iterator[Callable[[SessionEvent], None]]:
     """A bar for a session of ``steps`` steps, of which the first ``done`` are done, and the first ``step`` are known here. Yields the
     function that takes its events."""
-    meter, teller = Meter(steps, done), Teller()
+    meter, teller = Meter(steps, done), EventFormatter()
     meter.step = step
     with progress_bar(wanted) as update:
         update(step, steps, f"step {step} of {steps}")

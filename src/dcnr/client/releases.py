@@ -25,7 +25,7 @@ from dcnr.session.release import (
     TOKENIZER_CONFIG,
     Release,
     ReleaseInfo,
-    Weights,
+    WeightsObject,
     check_release_name,
     weights_key,
 )
@@ -68,14 +68,14 @@ class ReleaseRequests(Requests):
                 vocab=(await asyncio.to_thread(self._toolkit.load_tokenizer, pretrained.tokenizer)).vocab,
             )
             await self.data.put_dataset_object(tokenizer_key(tokenizer.sha256), pretrained.tokenizer)
-        weights: dict[VNodeId, Weights] = {}
+        weights: dict[VNodeId, WeightsObject] = {}
         objects, done = iter(pretrained.weights()), 0
         if on_progress is not None:
             on_progress("uploading", 0, pretrained.size_bytes)
         while (found := await asyncio.to_thread(next, objects, None)) is not None:
             vnode, data = found
             sha256 = Sha256((await asyncio.to_thread(hashlib.sha256, data)).hexdigest())
-            weights[vnode] = Weights(sha256=sha256, size_bytes=len(data))
+            weights[vnode] = WeightsObject(sha256=sha256, size_bytes=len(data))
             if there is not None and there.weights.get(vnode) != weights[vnode]:
                 raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
             # A new token for each, because one is only valid for some minutes, and only at one orchestrator.

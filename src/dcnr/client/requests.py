@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Self
 
 from dcnr.client.inference import Answers
-from dcnr.client.orchestrators import Orchestrators, Reply
+from dcnr.client.orchestrators import OrchestratorPool, Reply
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import InvalidData, NotFound, Refused, UnknownName, UsageError
@@ -41,7 +41,7 @@ class Requests:
     def __init__(self, address: str, toolkit: Toolkit, limits: Limits = LIMITS) -> None:
         self.limits = limits
         self._toolkit = toolkit
-        self._orchestrators = Orchestrators(address, toolkit, limits)
+        self._orchestrators = OrchestratorPool(address, toolkit, limits)
         self._tokenizers: dict[str, Tokenizer] = {}
 
     @property
@@ -69,11 +69,11 @@ class Requests:
         await self._orchestrators.close()
 
     async def expect(self, message: m.Message, kind: type[Reply]) -> Reply:
-        """See :meth:`Orchestrators.expect`."""
+        """See :meth:`OrchestratorPool.expect`."""
         return await self._orchestrators.expect(message, kind)
 
     def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]:
-        """See :meth:`Orchestrators.stream`."""
+        """See :meth:`OrchestratorPool.stream`."""
         return self._orchestrators.stream(message, watched)
 
     # --- queries -------------------------------------------------------------------------------------------

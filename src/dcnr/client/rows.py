@@ -13,7 +13,7 @@ from dcnr.client.requests import Requests
 from dcnr.errors import InvalidData, UsageError
 from dcnr.model.graph import Definition
 from dcnr.model.types import nearest
-from dcnr.session.columns import Data, Wanted, applied, missing
+from dcnr.session.columns import AvailableColumns, Wanted, applied, missing
 from dcnr.session.dataset import Column, listed
 from dcnr.session.numbering import Learned
 
@@ -56,7 +56,7 @@ def read(
                 given = next((column for column in either if column in names), "")
             if not given:
                 singles = [Column(name=column, dtype="float32", shape=()) for column in names if is_table]
-                data = Data(columns=singles, read=targets.values(), stored=False)
+                data = AvailableColumns(columns=singles, read=targets.values(), stored=False)
                 has = f"{path} has {listed(names)}"
                 raise InvalidData(missing(f"input {name!r}", name, reads[name], entry.dtype, entry.shape, has, data))
             columns[name] = (given,) if isinstance(given, str) else given

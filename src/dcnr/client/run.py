@@ -21,7 +21,7 @@ from dcnr.model.graph import from_canonical_json
 from dcnr.model.metrics import is_entropy, perplexity
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import SessionFiles
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import (
     LAST_KINDS,
     Failed,
@@ -237,7 +237,7 @@ class AsyncRun:
         """Record, log and commits, with the tokens that are needed to read their objects."""
         return await self._client.expect(m.ReadSession(session=self.id), SessionFiles)
 
-    async def manifest(self, files: SessionFiles, step: int | None = None) -> Manifest:
+    async def manifest(self, files: SessionFiles, step: int | None = None) -> CheckpointManifest:
         """The manifest of the commit of ``step``; ``None`` = of the newest commit. Raises :class:`NotFound`."""
         commits = [c for c in files.commits if step is None or c.step == step]
         if not commits:
@@ -245,17 +245,19 @@ class AsyncRun:
             raise NotFound(f"session {self.id} has {what}")
         commit = commits[-1]
         data = await self._client.data.get_dataset_object(manifest_key(files.session, commit.manifest), files.token)
-        return Manifest.from_bytes(data, commit.manifest)
+        return CheckpointManifest.from_bytes(data, commit.manifest)
 
-    async def initial(self, files: SessionFiles) -> Manifest | None:
+    async def initial(self, files: SessionFiles) -> CheckpointManifest | None:
         """The manifest of the session's initial weights; ``None`` if they follow from its seed."""
         init = Record.from_bytes(files.record).init
         if init is None:
             return None
         key = manifest_key(files.session, init.manifest)
-        return Manifest.from_bytes(await self._client.data.get_dataset_object(key, files.token), init.manifest)
+        return CheckpointManifest.from_bytes(
+            await self._client.data.get_dataset_object(key, files.token), init.manifest
+        )
 
-    async def state_object(self, files: SessionFiles, manifest: Manifest, vnode: VNodeId) -> bytes:
+    async def state_object(self, files: SessionFiles, manifest: CheckpointManifest, vnode: VNodeId) -> bytes:
         """A VNode's state object (safetensors). Raises :class:`CorruptObject` if its hash is wrong."""
         key = object_key(files.session, manifest.states[vnode].sha256)
         return await self._client.data.get_dataset_object(key, files.token)

@@ -17,7 +17,7 @@ from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
 from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.orchestrator.session.phase import ENDED, Phase
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_key, manifest_key
 
 
@@ -81,7 +81,7 @@ class Homes:
         for owner in reversed(owners):
             if rest and (manifest := owner.state.newest().manifest) is not None:
                 rest -= await self._states(owner.id, manifest)
-            if rest and owner.state.state not in ENDED - {Phase.SUSPENDED}:
+            if rest and owner.state.status not in ENDED - {Phase.SUSPENDED}:
                 rest -= await self._shards(owner.record.dataset)
         if owners:
             named = {name for owner in owners for name in (owner.state.newest().manifest, owner.record.dataset)}
@@ -92,7 +92,9 @@ class Homes:
         if manifest not in self._objects:
             data, found = await self._effects.read(manifest_key(session, manifest)), frozenset[Sha256]()
             with suppress(ProtocolError):  # Nobody can serve it.
-                found = frozenset(state.sha256 for state in Manifest.from_bytes(data or b"", manifest).states.values())
+                found = frozenset(
+                    state.sha256 for state in CheckpointManifest.from_bytes(data or b"", manifest).states.values()
+                )
             self._objects[manifest] = found
         return self._objects[manifest]
 

@@ -21,7 +21,7 @@ def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool =
         return "not used, because one of its computations hangs. It restarts itself if that does not end"
     reasons = []
     for owner in owners:
-        if owner.state.state not in ENDED and (
+        if owner.state.status not in ENDED and (
             reason := _of_group(owner, peer, node) if group else _of(owner, peer, node)
         ):
             name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.client.blocking import Client
 from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
-from dcnr.client.ports import ChooseColumns, DataSource, Prepared, Progress, Reading, Tokenizer, Toolkit
+from dcnr.client.ports import ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
 from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.errors import UsageError
@@ -93,7 +93,7 @@ class NumpyDataClient(DataClient):
         return found
 
 
-def check_reading(source: Sequence[str], reading: Reading) -> None:
+def check_reading(source: Sequence[str], reading: ReadOptions) -> None:
     """Check paths and options before a network is contacted or data are read. Raises :class:`UsageError` for wrong options,
     and :class:`~dcnr.errors.UnknownName` for a path or glob without files."""
     from dcnr.data import text
@@ -104,7 +104,7 @@ def check_reading(source: Sequence[str], reading: Reading) -> None:
         text.data_files(missing)
 
 
-def _table_options(reading: Reading) -> TableOptions:
+def _table_options(reading: ReadOptions) -> TableOptions:
     from dcnr.data.tables.series import TableOptions
 
     return TableOptions(
@@ -117,7 +117,9 @@ def _table_options(reading: Reading) -> TableOptions:
     )
 
 
-def _prepare(source: DataSource, reading: Reading, progress: Progress, *, data_from: Sequence[str] = ()) -> Prepared:
+def _prepare(
+    source: DataSource, reading: ReadOptions, progress: Progress, *, data_from: Sequence[str] = ()
+) -> Prepared:
     # Load the tokenizers library only when data are added.
     from dcnr.data import text
     from dcnr.data.remote.in_place import in_place

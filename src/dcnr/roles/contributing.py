@@ -25,7 +25,7 @@ from dcnr.runtime.worker import outcome
 from dcnr.session.recipe import PORTABLE
 
 
-class _Tracked:
+class _TrackedCalls:
     """Implements :class:`~dcnr.runtime.ports.MemberCalls`, and has the threads that wait for the member in ``waiting``."""
 
     def __init__(self, calls: MemberCalls, waiting: set[int]) -> None:
@@ -42,7 +42,7 @@ class _Tracked:
         self._calls.close()
 
 
-class _Worker:
+class _TaskRunner:
     """Takes tasks from ``file``: microbatches for several threads, all others for that of :meth:`run`."""
 
     def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, told: BinaryIO) -> None:
@@ -143,8 +143,10 @@ def main() -> int:
         node_packages.install()
         table = CountedTable(TorchBackend())
         waiting: set[int] = set()
-        executor = ModelExecutor(table, HomeObjects(Path(home)), lambda to: _Tracked(connect(Path(home), to), waiting))
-        worker = _Worker(executor, table, sys.stdin.buffer, told)
+        executor = ModelExecutor(
+            table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting)
+        )
+        worker = _TaskRunner(executor, table, sys.stdin.buffer, told)
         threading.Thread(target=worker.keep_alive, args=(waiting,), name="keepalive", daemon=True).start()
         worker.run(int(threads))
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.

@@ -62,7 +62,7 @@ async def _serve(
     precision: str,
     ready: Callable[[], None],
 ) -> None:
-    from dcnr.client.dashboard.watch import Watch
+    from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application
     from dcnr.gateway.chat.templates import ChatTemplates
     from dcnr.roles.client import connect_async
@@ -72,7 +72,7 @@ async def _serve(
         connect_async(network) as client,
         ChatTemplates() as templates,
         TextModels(client, templates, precision) as models,
-        Watch(client) as watch,
+        DashboardFeed(client) as watch,
     ):
         server = server_of(application(models, access, watched=watch))
 

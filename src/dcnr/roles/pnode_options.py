@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from dcnr.membership.invite import Invite
-from dcnr.roles.volunteer import Page
+from dcnr.roles.volunteer import DashboardOptions
 
 PAUSED = "paused"
 """Name of the file in a PNode's home that pauses the PNode while it exists."""
@@ -60,7 +60,7 @@ class PNodeOptions:
     """Address at which this PNode, as a leader, accepts group machines (:mod:`dcnr.roles.group`)."""
     tell_group: Callable[[str], None] = logging.getLogger("dcnr.roles.pnode").info
     """Callback that gets status lines about the group: how to join it, and how large it is."""
-    page: Page | None = None
+    page: DashboardOptions | None = None
     """The volunteer's dashboard, in a community. It needs ``tell``."""
     restart_with: Sequence[str] = ()
     """Arguments of ``dcnr`` with which the process restarts if its compute thread hangs; empty = its own command line."""

@@ -50,7 +50,7 @@ from dcnr.roles.process import (
     seed_of,
     stop_on_signals,
 )
-from dcnr.roles.volunteer import Narrator, Volunteer
+from dcnr.roles.volunteer import Narrator, VolunteerDashboard
 from dcnr.runtime.driver import Driver, Ports
 from dcnr.runtime.forks import FORK_SERVERS
 from dcnr.runtime.machine_name import alias
@@ -312,7 +312,9 @@ class PNodeProcess:
             narrator = Narrator(machine, options.tell or logger.info, self.security, leader.note if leader else None)
             yield narrator.run()
             if options.page is not None:
-                yield Volunteer(options.page, narrator, self.capabilities, paused, self.driver.shutdown).serve()
+                yield VolunteerDashboard(
+                    options.page, narrator, self.capabilities, paused, self.driver.shutdown
+                ).serve()
         if self.liar is not None:
             yield _exit_on(Refused, self.liar.watch(lambda: machine.activity().orchestrators))
 

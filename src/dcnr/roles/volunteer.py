@@ -96,7 +96,7 @@ class Narrator:
 
 
 @dataclass(slots=True, kw_only=True)
-class Page:
+class DashboardOptions:
     """``restart`` starts the process again, with so much memory and so many threads. It does not return."""
 
     listener: socket.socket
@@ -105,11 +105,16 @@ class Page:
     """What the volunteer has chosen for it."""
 
 
-class Volunteer:
+class VolunteerDashboard:
     """Implements :class:`dcnr.gateway.volunteer.Machine`. ``paused``: the file that pauses the PNode. ``end`` lets it hand over and end."""
 
     def __init__(
-        self, page: Page, narrator: Narrator, offered: m.Capabilities, paused: Path, end: Callable[[str], None]
+        self,
+        page: DashboardOptions,
+        narrator: Narrator,
+        offered: m.Capabilities,
+        paused: Path,
+        end: Callable[[str], None],
     ) -> None:
         self._page, self._narrator, self._offered, self._paused, self._end = page, narrator, offered, paused, end
         self._started_unix_s = time.time()

@@ -24,7 +24,7 @@ class StoredState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Manifest:
+class CheckpointManifest:
     """The state after ``step``: one object per VNode with parameters, losses since ``previous`` and that manifest.
 
     ``scales``: clipping factors since ``previous``, of steps that were clipped.
@@ -67,13 +67,13 @@ class Manifest:
             raise ProtocolError(f"its states are of several instances: {', '.join(map(str, instances))}")
 
     @staticmethod
-    def from_bytes(data: bytes, sha256: Sha256 | None = None) -> Manifest:
+    def from_bytes(data: bytes, sha256: Sha256 | None = None) -> CheckpointManifest:
         """Parse a manifest. Raises :class:`ProtocolError` if it is malformed or its hash is not ``sha256``."""
         if sha256 is not None and hashlib.sha256(data).hexdigest() != sha256:
             raise ProtocolError(f"the manifest's hash is not {sha256}")
         try:
             value: dict[str, Any] = json.loads(data)
-            return Manifest(
+            return CheckpointManifest(
                 step=int(value["step"]),
                 states={
                     VNodeId(v): StoredState(

@@ -83,14 +83,16 @@ def made_of_several(wanted: Wanted) -> Wanted:
     return {name: given for name, given in wanted.items() if not isinstance(given, str) or RANGE in given}
 
 
-def missing(what: str, name: str, column: str, dtype: str, shape: Sequence[int], has: str, data: Data) -> str:
+def missing(
+    what: str, name: str, column: str, dtype: str, shape: Sequence[int], has: str, data: AvailableColumns
+) -> str:
     """``name``: what ``--column`` calls this input or cost. ``has``: from :func:`described`, for the columns of ``data``."""
     remedy = data.remedy(name, column, dtype, shape)
     return f"{what}: column {column!r} is missing, expected {dtype} {list(shape)}; {has}. {remedy}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Data:
+class AvailableColumns:
     """Where a column is missing. Decides what users can do."""
 
     columns: Sequence[Column]
@@ -201,7 +203,9 @@ def choose(
     remarks: list[str] = []
 
     taken = {*reads.values(), *targets.values()}
-    data = Data(columns=columns, text=left_out or (), read=taken, stored=left_out is None, convertible=convertible)
+    data = AvailableColumns(
+        columns=columns, text=left_out or (), read=taken, stored=left_out is None, convertible=convertible
+    )
     unnamed = [name for name, column in reads.items() if column not in names]
     for name in unnamed:
         entry = inputs[name]
@@ -243,7 +247,9 @@ def choose(
     return Choice(columns=_pairs(definition, reads, targets), remarks=tuple(remarks))
 
 
-def _only(entry: InputSpec, unnamed: Sequence[InputSpec], free: Sequence[Column], has: str, data: Data) -> str:
+def _only(
+    entry: InputSpec, unnamed: Sequence[InputSpec], free: Sequence[Column], has: str, data: AvailableColumns
+) -> str:
     """The only column in ``free`` that ``entry`` can mean. ``unnamed``: all inputs that look for one."""
     what = f"{_place(entry.at)}input {entry.name!r}"
     fitting = _fitting(what, free, entry.dtype, entry.shape, has, data.convertible)
@@ -259,7 +265,9 @@ def _only(entry: InputSpec, unnamed: Sequence[InputSpec], free: Sequence[Column]
     raise InvalidData(f"{problem}, found {_found(fitting)}; {has}. {remedy}")
 
 
-def _target(definition: Definition, costs: Sequence[CostSpec], free: Sequence[Column], has: str, data: Data) -> str:
+def _target(
+    definition: Definition, costs: Sequence[CostSpec], free: Sequence[Column], has: str, data: AvailableColumns
+) -> str:
     """The only column in ``free`` that ``costs`` can mean, which name no target and so have a common one."""
     every = _needs(definition)
     needs = {cost.name: every[cost.name] for cost in costs}

@@ -10,7 +10,7 @@ from dcnr.model.graph import Definition
 from dcnr.model.metrics import classes, top_k_problem
 from dcnr.model.network import Network
 from dcnr.model.rewrite import as_written
-from dcnr.session.columns import Choice, Data, Pairs, applied, choose, converts, described, misfit, missing
+from dcnr.session.columns import AvailableColumns, Choice, Pairs, applied, choose, converts, described, misfit, missing
 from dcnr.session.dataset import Column, Manifest, input_column
 from dcnr.session.recipe import Recipe
 
@@ -87,7 +87,7 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
     offered = described(f"dataset {manifest.name!r}", columns)
     for what, name, read, column, dtype, shape in wanted:
         if column is None:
-            raise InvalidData(missing(what, name, read, dtype, shape, offered, Data(columns=columns)))
+            raise InvalidData(missing(what, name, read, dtype, shape, offered, AvailableColumns(columns=columns)))
         if (column.dtype, column.shape) != (dtype, shape):
             raise InvalidData(misfit(what, column, dtype, shape, offered))
     if manifest.tokenizer is not None:

@@ -237,7 +237,7 @@ class SessionState:
     last: LogIndex = LogIndex(0)
     epoch: Epoch = Epoch(0)
     owner: Author | None = None
-    state: str = "new"
+    status: str = "new"
     """new, running, suspended, stopped, finished, failed, deleted."""
     reason: str = ""
     instance: Instance = Instance(0)
@@ -299,7 +299,7 @@ class SessionState:
     def to_json(self) -> dict[str, Any]:
         """The state that ``Acquire`` and placements contain, so that reading a log stays fast."""
         found = {
-            "state": self.state,
+            "state": self.status,
             "reason": self.reason,
             "instance": self.instance,
             "placement": {v: s.to_json() for v, s in self.placement.items()},
@@ -325,7 +325,7 @@ def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
     value = {**value, **value.get("extended", {})}
     return replace(
         before,
-        state=str(value["state"]),
+        status=str(value["state"]),
         reason=str(value["reason"]),
         instance=Instance(int(value["instance"])),
         placement={VNodeId(v): Spot.from_json(s) for v, s in value["placement"].items()},
@@ -395,22 +395,22 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
                 step = int(body["step"])
                 return replace(state, commits=tuple(c for c in state.commits if c.step != step))
             case Kind.SUSPEND:
-                return replace(state, state="suspended", reason=str(body.get("reason", "")))
+                return replace(state, status="suspended", reason=str(body.get("reason", "")))
             case Kind.RESUME:
-                return replace(state, state="running", reason="", failures=())
+                return replace(state, status="running", reason="", failures=())
             case Kind.EXTEND:
                 extensions = (*state.extensions, Extension.from_json(body))
-                return replace(state, state="running", reason="", failures=(), extensions=extensions)
+                return replace(state, status="running", reason="", failures=(), extensions=extensions)
             case Kind.REPLACE:
                 return _replaced(state, PeerId(body["lost"]))
             case Kind.DELETE:
-                return replace(state, state="deleted")
+                return replace(state, status="deleted")
             case Kind.STOP:
-                return replace(state, state="stopped")
+                return replace(state, status="stopped")
             case Kind.FINISH:
-                return replace(state, state="finished")
+                return replace(state, status="finished")
             case Kind.FAIL:
-                return replace(state, state="failed", reason=str(body["reason"]))
+                return replace(state, status="failed", reason=str(body["reason"]))
             case Kind.RESTORE:
                 raise ProtocolError(f"log entry {entry.index}: {entry.kind.value} is not supported in this version")
     except (KeyError, ValueError, TypeError, AttributeError) as error:
@@ -446,6 +446,6 @@ def placed(
         keepers={},
         standbys={},
         data_parallel=False,
-        state="running",
+        status="running",
         reason="",
     )

@@ -24,17 +24,17 @@ class Level(StrEnum):
     """Somebody has to do something."""
 
 
-class Peer(str):
+class PeerField(str):
     """The type of a field with the id of a peer."""
 
 
-class Peers(list[str]):
+class PeersField(list[str]):
     """The same for several."""
 
 
 TYPES: Mapping[str, type] = {
-    **dict.fromkeys(("peer", "by", "lost", "twin", "sender", "receiver", "silent"), Peer),
-    **dict.fromkeys(("peers", "auditors", "from"), Peers),
+    **dict.fromkeys(("peer", "by", "lost", "twin", "sender", "receiver", "silent"), PeerField),
+    **dict.fromkeys(("peers", "auditors", "from"), PeersField),
     **dict.fromkeys(("step", "steps", "first", "last", "base_step", "edge", "version", "number", "objects"), int),
     **dict.fromkeys(("current", "ours", "instance", "hosts", "pnodes", "local", "memory_bytes", "missing_bytes"), int),
     **dict.fromkeys(("gflops", "gain_s", "cost_s", "took_s"), float),
@@ -87,15 +87,17 @@ class Notice:
         return ""
 
 
-_JSON: Mapping[type, Any] = {Peer: str, Peers: list | tuple, list: list | tuple, float: int | float}
+_JSON: Mapping[type, Any] = {PeerField: str, PeersField: list | tuple, list: list | tuple, float: int | float}
 
 
 def _shown(name: str, value: Any) -> str:
     if isinstance(value, list | tuple):
-        return " and ".join(str(each)[:8] for each in value) if TYPES[name] is Peers else f"{len(value):,}"
+        return " and ".join(str(each)[:8] for each in value) if TYPES[name] is PeersField else f"{len(value):,}"
     if isinstance(value, float):
         return f"{value:,.0f}" if value >= 10 else f"{value:.2g}"
-    return str(value)[:8] if TYPES[name] is Peer else str(value)[:12] if _HASH.fullmatch(str(value)) else str(value)
+    return (
+        str(value)[:8] if TYPES[name] is PeerField else str(value)[:12] if _HASH.fullmatch(str(value)) else str(value)
+    )
 
 
 DETAIL, INFO, WARNING, ERROR = Level

@@ -17,7 +17,7 @@ CLIP_SCOPES = ("network", "vnode")
 MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
 GRADIENT_BITS = (0, 8, 16)
-WHOLE_MICROBATCHES_MOST = 1 << 16
+QUANTIZED_MICROBATCHES_MOST = 1 << 16
 """Microbatches of a step whose gradients are whole numbers: their sum has 32 bits, and each needs some of them."""
 COUNT_MOST = 2**53
 """Largest count, such as a step or a batch size. A float represents all counts up to it exactly."""
@@ -268,10 +268,10 @@ class Recipe(RecipeOptions):
             raise _wrong("gradient_bits", f"must be 0, 8 or 16, found {_shown(self.gradient_bits)}")
         if self.gradient_bits and self.weight_gradients != "step":
             raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
-        if self.gradient_bits and self.microbatches > WHOLE_MICROBATCHES_MOST:
+        if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
             raise _wrong(
                 "microbatches",
-                f"must be at most {WHOLE_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}, found {self.microbatches}",
+                f"must be at most {QUANTIZED_MICROBATCHES_MOST} with gradient_bits {self.gradient_bits}, found {self.microbatches}",
             )
         if not self._extensions_fit():
             raise _wrong(

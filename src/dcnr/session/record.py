@@ -19,7 +19,7 @@ from dcnr.session.rows import RowOrder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Source:
+class InitialCheckpoint:
     """The commit with a session's initial weights. Manifest and objects were copied, so the source may be deleted."""
 
     session: SessionId
@@ -52,7 +52,7 @@ class Record:
     nonce: str
     rewrites: tuple[str, ...] = ()
     """Changes by :mod:`dcnr.model.rewrite` before training; ``network`` is the network as written."""
-    init: Source | None = None
+    init: InitialCheckpoint | None = None
     """``None``: the initial weights follow from the recipe's seed."""
     format: int = 1
     node_types: tuple[str, ...] = ()
@@ -130,7 +130,9 @@ class Record:
             values["node_types"] = tuple(values.get("node_types", ()))
             if (init := values.pop("init", None)) is not None:
                 session, step, manifest = init
-                values["init"] = Source(session=SessionId(session), step=int(step), manifest=Sha256(manifest))
+                values["init"] = InitialCheckpoint(
+                    session=SessionId(session), step=int(step), manifest=Sha256(manifest)
+                )
             return Record(**values)
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError, UsageError) as error:
             # UsageError: another version wrote a recipe that this one refuses.

@@ -22,10 +22,10 @@ from dcnr.errors import ProtocolError, UsageError
 from dcnr.ids import DatasetId, Instance, NetworkId, SessionId, Sha256, VNodeId
 from dcnr.model.graph import Definition, json_bytes
 from dcnr.model.node_type import integer
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.columns import Pairs
 from dcnr.session.dataset import TokenizerRef, is_sha256
-from dcnr.session.record import Source, check_name
+from dcnr.session.record import InitialCheckpoint, check_name
 
 FORMAT = 1
 CURRENT = "current"
@@ -70,7 +70,7 @@ def entry_key(number: int) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Weights:
+class WeightsObject:
     """The object with a VNode's weights. Their dtype may be smaller than that of the model, if nothing is lost."""
 
     sha256: Sha256
@@ -84,7 +84,7 @@ class Release:
     name: str
     network: NetworkId
     network_name: str
-    weights: Mapping[VNodeId, Weights]
+    weights: Mapping[VNodeId, WeightsObject]
     """Of every VNode with parameters, in the model as it is trained (after ``rewrites``)."""
     rewrites: tuple[str, ...] = ()
     tokenizer: TokenizerRef | None = None
@@ -136,18 +136,18 @@ class Release:
         return "" if self.tokenizer is None else self.tokenizer.sha256
 
     @property
-    def manifest(self) -> Manifest:
+    def manifest(self) -> CheckpointManifest:
         """The weights as the initial state of a session."""
         states = {
             vnode: StoredState(sha256=one.sha256, size_bytes=one.size_bytes, version=0, instance=Instance(0))
             for vnode, one in self.weights.items()
         }
-        return Manifest(step=0, states=states, losses=(), previous=None)
+        return CheckpointManifest(step=0, states=states, losses=(), previous=None)
 
     @property
-    def source(self) -> Source:
+    def source(self) -> InitialCheckpoint:
         """What the record of a session says that begins with these weights."""
-        return Source(session=SessionId(f"{_SOURCE}{self.id}"), step=0, manifest=self.manifest.sha256)
+        return InitialCheckpoint(session=SessionId(f"{_SOURCE}{self.id}"), step=0, manifest=self.manifest.sha256)
 
     @staticmethod
     def from_bytes(data: bytes) -> Release:
@@ -157,7 +157,7 @@ class Release:
             if value.pop("format") != FORMAT:
                 raise ValueError(f"this version reads format {FORMAT}")
             value["weights"] = {
-                VNodeId(vnode): Weights(sha256=Sha256(sha256), size_bytes=int(size))
+                VNodeId(vnode): WeightsObject(sha256=Sha256(sha256), size_bytes=int(size))
                 for vnode, (sha256, size) in value["weights"].items()
             }
             value["tokenizer"] = None if value["tokenizer"] is None else TokenizerRef(**value["tokenizer"])
@@ -222,13 +222,13 @@ def tokenizer_of(definition: Definition, sha256: str) -> TokenizerRef:
     return TokenizerRef(kind="file", sha256=Sha256(sha256), vocab=max(sizes, default=0))
 
 
-def release_in(source: Source | None) -> str:
+def release_in(source: InitialCheckpoint | None) -> str:
     """The id of the release with whose weights a session began; '' = it began otherwise."""
     session = "" if source is None else source.session
     return session.removeprefix(_SOURCE) if session.startswith(_SOURCE) else ""
 
 
-def shown_source(source: Source, release_name: str) -> str:
+def shown_source(source: InitialCheckpoint, release_name: str) -> str:
     """The initial weights of a session in words. ``release_name`` is '' if it is not known."""
     if id := release_in(source):
         return f"release {release_name or id[:12]}"

@@ -7,7 +7,7 @@ from typing import Final
 
 from dcnr.model.network import Network
 
-SLICES_MOST: Final = 32
+SHARDS_MOST: Final = 32
 """Of one sum, one update, or the complete weights."""
 _SAVED_BITS: Final = 3.6
 """By how many bits the code of one gradient or change is shorter than ``gradient_bits``, for each value."""
@@ -22,9 +22,9 @@ def trained_values(network: Network) -> int:
     return sum(spec.elements for info in trained for spec in info.parameters)
 
 
-def slice_count(values: int, slice_values: int) -> int:
+def shard_count(values: int, slice_values: int) -> int:
     """Number of slices with at most ``slice_values`` values each. Large models have larger slices instead of more."""
-    return max(min(-(-values // slice_values), SLICES_MOST), 1)
+    return max(min(-(-values // slice_values), SHARDS_MOST), 1)
 
 
 def sum_bytes(values: int, bits: int, microbatches: int) -> int:

@@ -10,7 +10,7 @@ import obstore
 import pytest
 from obstore.store import S3Store
 
-from dcnr.client.ports import Reading
+from dcnr.client.ports import ReadOptions
 from dcnr.config import LIMITS
 from dcnr.data.remote.buckets import Buckets
 from dcnr.errors import CorruptObject, Refused, UsageError
@@ -52,7 +52,7 @@ def test_an_object_and_a_folder_of_objects(s3: S3Server, bucket: str) -> None:
 
 
 def test_a_folder_of_tables_becomes_one_dataset(bucket: str) -> None:
-    data = wiring._prepare(f"s3://{bucket}/some", Reading(split=0.0), lambda *_: None)
+    data = wiring._prepare(f"s3://{bucket}/some", ReadOptions(split=0.0), lambda *_: None)
     manifest = Manifest.from_bytes(data.manifest)
     assert (manifest.name, manifest.train.count) == ("some", 4)
 
@@ -63,15 +63,15 @@ def test_a_saved_dataset_is_the_same_in_a_bucket(s3: S3Server, bucket: str, tmp_
     for path in (path for path in tmp_path.rglob("*") if path.is_file()):
         obstore.put(store, path.relative_to(tmp_path).as_posix(), path.read_bytes())
     for folder in ("numbers", "numbers/train"):
-        there = wiring._prepare(f"s3://{bucket}/{folder}", Reading(), lambda *_: None)
-        assert there.manifest == wiring._prepare(tmp_path / folder, Reading(), lambda *_: None).manifest
+        there = wiring._prepare(f"s3://{bucket}/{folder}", ReadOptions(), lambda *_: None)
+        assert there.manifest == wiring._prepare(tmp_path / folder, ReadOptions(), lambda *_: None).manifest
 
 
 def test_objects_with_similar_names_are_all_read(s3: S3Server, bucket: str) -> None:
     store = S3Store(bucket, endpoint=s3.environment["AWS_ENDPOINT_URL"], client_options={"allow_http": True})
     for number in range(3):
         obstore.put(store, f"long/{number}/{number}{'x' * 250}.csv", b"x\n%d\n" % number)
-    data = wiring._prepare(f"s3://{bucket}/long", Reading(split=0.0), lambda *_: None)
+    data = wiring._prepare(f"s3://{bucket}/long", ReadOptions(split=0.0), lambda *_: None)
     assert Manifest.from_bytes(data.manifest).train.count == 3
 
 
@@ -100,7 +100,7 @@ async def test_a_table_in_a_bucket_stays_there_if_the_orchestrator_may_use_its_k
 ) -> None:
     store = S3Store(bucket, endpoint=s3.environment["AWS_ENDPOINT_URL"], client_options={"allow_http": True})
     obstore.put(store, "my tables/x.parquet", table({"x": np.arange(100)}, 10))
-    data = wiring._prepare(f"s3://{bucket}/my tables/x.parquet", Reading(split=0.0), lambda *_: None)
+    data = wiring._prepare(f"s3://{bucket}/my tables/x.parquet", ReadOptions(split=0.0), lambda *_: None)
 
     def buckets() -> Buckets:
         return Buckets(s3.environment, LIMITS)

@@ -14,7 +14,7 @@ import pyarrow
 import pytest
 from pyarrow import ipc, parquet
 
-from dcnr.client.ports import Prepared, Reading
+from dcnr.client.ports import Prepared, ReadOptions
 from dcnr.config import LIMITS
 from dcnr.data.remote.addresses import Permission
 from dcnr.data.remote.buckets import Buckets
@@ -48,7 +48,7 @@ def server() -> Iterator[WebServer]:
 
 
 def prepared(source: str | Path | Sequence[Path], *data_from: str, split: float | None = None) -> Prepared:
-    reading = Reading(tokenizer="bytes", split=split)
+    reading = ReadOptions(tokenizer="bytes", split=split)
     return wiring._prepare(source, reading, lambda *_: None, data_from=data_from)
 
 
@@ -278,7 +278,7 @@ def test_text_with_splits_has_one_tokenizer(tmp_path: Path) -> None:
     texts = {"train": ["one two three " * 50, "four " * 50], "validation": ["one five " * 50]}
     for split, values in texts.items():
         parquet.write_table(pyarrow.table({"text": values}), tmp_path / f"{split}-00000-of-00001.parquet")
-    data = wiring._prepare(tmp_path, Reading(tokenizer="bpe:300"), lambda *_: None)
+    data = wiring._prepare(tmp_path, ReadOptions(tokenizer="bpe:300"), lambda *_: None)
     manifest = Manifest.from_bytes(data.manifest)
     assert manifest.tokenizer is not None
     tokenizer = load_tokenizer(data.objects[tokenizer_key(manifest.tokenizer.sha256)])

@@ -17,7 +17,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from dcnr.client.ports import Prepared, Reading
+from dcnr.client.ports import Prepared, ReadOptions
 from dcnr.config import LIMITS, Limits
 from dcnr.data.remote.addresses import Permission
 from dcnr.data.remote.buckets import Buckets
@@ -64,7 +64,7 @@ def server() -> Iterator[WebServer]:
 
 
 def prepared(server: WebServer, path: str = "/big.parquet", split: float | None = 0.1) -> Prepared:
-    return wiring._prepare(server.url(path), Reading(split=split), lambda *_: None, data_from=(server.host,))
+    return wiring._prepare(server.url(path), ReadOptions(split=split), lambda *_: None, data_from=(server.host,))
 
 
 class Service:
@@ -293,7 +293,7 @@ def test_a_table_that_cannot_stay_is_copied(server: WebServer) -> None:
     server.files["/x.csv"] = b"x\n1\n2\n"
     assert prepared(server, "/x.csv").in_place is None
     server.files["/ab.parquet"] = table({"x": np.arange(4.0), "b": np.arange(4.0)})
-    made = Reading(split=0.0, columns={"x": "x..b"})
+    made = ReadOptions(split=0.0, columns={"x": "x..b"})
     combined = wiring._prepare(server.url("/ab.parquet"), made, lambda *_: None, data_from=(server.host,))
     assert combined.in_place is None
     assert Manifest.from_bytes(combined.manifest).stored[0].shape == (2,)

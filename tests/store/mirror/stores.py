@@ -10,7 +10,7 @@ from dcnr.ids import Incarnation
 from dcnr.model.graph import json_bytes
 from dcnr.runtime.ports import Store
 from dcnr.session import dataset, release
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import (
     Author,
     Entry,
@@ -67,7 +67,7 @@ async def add_dataset(store: Store, name: str, *shards: bytes) -> str:
 
 async def add_release(store: Store, weights: bytes) -> str:
     """The first one of a store."""
-    stored = {"v": release.Weights(sha256=sha256(weights), size_bytes=len(weights))}
+    stored = {"v": release.WeightsObject(sha256=sha256(weights), size_bytes=len(weights))}
     made = release.Release(name="r", network=sha256(b"{}"), network_name="m", weights=stored)
     await store.put_hint(f"networks/{made.network}/definition.json", b"{}")
     await store.create(release.weights_key(sha256(weights)), weights)
@@ -91,7 +91,7 @@ class Session:
     async def begin(self) -> Session:
         await self._store.put_hint(f"networks/{self.record.network}/definition.json", b"{}")
         await self._store.create(record_key(self.id), self.record.to_bytes())
-        await self.append(Kind.ACQUIRE, folded=SessionState(state="running").to_json())
+        await self.append(Kind.ACQUIRE, folded=SessionState(status="running").to_json())
         return self
 
     async def append(self, kind: Kind, **body: object) -> None:
@@ -108,7 +108,7 @@ class Session:
         for step in steps:
             data = f"state {step}".encode()
             states = {"v": StoredState(sha256=sha256(data), size_bytes=len(data), version=step, instance=1)}
-            manifest = Manifest(
+            manifest = CheckpointManifest(
                 step=step, states=states, losses=((step, 1.0),), previous=self.session_state.newest().manifest
             )
             await self._store.create(self.state(step), data)

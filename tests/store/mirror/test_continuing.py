@@ -16,7 +16,7 @@ from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.session import dataset, release
 from dcnr.session.lineage import Lineage
 from dcnr.session.log import Kind
-from dcnr.session.record import Source
+from dcnr.session.record import InitialCheckpoint
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.checking import check
 from dcnr.store.mirror.comparing import differences
@@ -69,7 +69,7 @@ async def test_two_orchestrators_continue_at_once_and_a_second_loss_is_survived_
     assert lineage.former_ids(last) == [second.id, session.id]
     log = Log(last.id)
     await log.read(third)
-    assert ([commit.step for commit in log.state.commits], log.state.state) == ([2, 3], "running")
+    assert ([commit.step for commit in log.state.commits], log.state.status) == ([2, 3], "running")
     assert await check(third, None) == []
 
 
@@ -113,7 +113,7 @@ def test_a_continued_session_knows_the_release_with_which_its_source_began() -> 
     """What is promoted from it inherits the licence and the chat template."""
     lineage, base = Lineage(stores=("old", "new")), release.Release(name="r", network="n", network_name="m", weights={})
     first = replace(Session(None).record, init=base.source)
-    second = replace(first, nonce="second", init=Source(session=first.id, step=1, manifest="0" * 64))
+    second = replace(first, nonce="second", init=InitialCheckpoint(session=first.id, step=1, manifest="0" * 64))
     sessions = Sessions(
         effects=None,
         planner=None,

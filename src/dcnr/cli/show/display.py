@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Protocol
 import typer
 
 from dcnr.cli.show.output import EXIT_FAILURE, Verbose, duration, out, print_json, printable, say, warn
-from dcnr.client.description import Meter, Teller
+from dcnr.client.description import EventFormatter, Meter
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.membership.names import Names
 from dcnr.session.events import REQUESTED, Other, SessionEvent, StepDone, Suspended
@@ -28,7 +28,7 @@ class EventLines:
 
     def __init__(self, nodes: Callable[[], Iterable[NodeInfo]]) -> None:
         """``nodes`` asks the network for its PNodes."""
-        self._teller = Teller(Verbose.on)
+        self._teller = EventFormatter(Verbose.on)
         self._nodes = nodes
         self._names = Names()
         self._asked: set[str] = set()

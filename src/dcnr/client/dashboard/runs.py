@@ -41,7 +41,7 @@ class Curve:
         return {str(round(step)): value for step, value in means if math.isfinite(value)}  # Rounding may overflow.
 
 
-class Samples:
+class SparseCurve:
     """Values by step that may arrive in any order and repeatedly, as at most ``most`` points. Of too many, the last one of each range of
     steps is kept."""
 
@@ -81,7 +81,7 @@ class WatchedRun:
             self.record = Record.from_bytes(info.record)
         self._old = info.step
         """Its own stream has no times of the steps up to this one."""
-        self._losses, self._validations = Curve(points), Samples(points)
+        self._losses, self._validations = Curve(points), SparseCurve(points)
         self._done: deque[tuple[int, float, int]] = deque(maxlen=SPEED_STEPS + 1)
         """The newest steps, with their times and their numbers of ``unit``."""
         self._unit = "tokens"

@@ -20,7 +20,7 @@ HERE = ("working", "waiting", "silent")
 """States of machines that count in totals."""
 
 
-class View:
+class DashboardState:
     """See the module's docstring. It does not ask anybody."""
 
     def __init__(self, limits: Limits) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from dcnr.client.dashboard import details
 from dcnr.client.dashboard.runs import WatchedRun
-from dcnr.client.dashboard.view import View
+from dcnr.client.dashboard.view import DashboardState
 from dcnr.client.requests import Requests
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import Incarnation
@@ -29,7 +29,7 @@ PUBLIC = ("totals", "unix_s")
 """The parts of the state that need no key."""
 
 
-class Watch:
+class DashboardFeed:
     """Implements :class:`dcnr.gateway.ports.Watched`. Use it as an asynchronous context manager."""
 
     def __init__(self, client: Requests) -> None:
@@ -43,7 +43,7 @@ class Watch:
         self._watching: asyncio.Task[None] | None = None
         self._streams: dict[str, asyncio.Task[None]] = {}
         """That of the event log under '', and those of sessions."""
-        self._view = View(self._limits)
+        self._view = DashboardState(self._limits)
         self._orchestrator: m.Descriptor | None = None
         self._sequences: dict[str, tuple[Incarnation, int]] = {}
         """By orchestrator, its start and the sequence number of the newest event that was read from its log."""
@@ -109,7 +109,7 @@ class Watch:
                 unseen = 0 if self._viewers else unseen + 1
         finally:
             streams, self._streams = self._streams.values(), {}
-            self._view, self._orchestrator, self._sequences = View(self._limits), None, {}
+            self._view, self._orchestrator, self._sequences = DashboardState(self._limits), None, {}
             for stream in streams:
                 stream.cancel()
             await asyncio.gather(*streams, return_exceptions=True)

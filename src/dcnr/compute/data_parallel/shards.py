@@ -23,7 +23,7 @@ from dcnr.compute.data_parallel.entropy_coding import Array
 from dcnr.errors import ComputeError
 from dcnr.ids import Sha256
 from dcnr.model.graph import json_bytes
-from dcnr.session.shards import SLICES_MOST
+from dcnr.session.shards import SHARDS_MOST
 
 ShardKind = Literal["sum", "update", "weights"]
 BufferSpec = tuple[int, str]
@@ -42,7 +42,7 @@ class ShardLabel:
     microbatches: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
-        if not 0 <= self.slice < self.slices <= SLICES_MOST:
+        if not 0 <= self.slice < self.slices <= SHARDS_MOST:
             raise ComputeError(f"there is no slice {self.slice} of {self.slices}")
 
     def __str__(self) -> str:

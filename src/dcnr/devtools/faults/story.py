@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import Verbose
-from dcnr.client.description import Meter, Teller
+from dcnr.client.description import EventFormatter, Meter
 from dcnr.devtools.faults.screen import PNodeRow, Screen
 from dcnr.errors import DCNRError
 from dcnr.ids import VNodeId
@@ -184,7 +184,7 @@ class Story:
         self._local, self._net, self._run, self._network = local, net, run, network
         self._news = Newsroom()
         self._meter = Meter(steps)
-        self._teller = Teller(Verbose.on)
+        self._teller = EventFormatter(Verbose.on)
         self._rows = [
             PNodeRow(number=number, peer=child.peer, pid=child.pid) for number, child in enumerate(local.pnodes, 1)
         ]

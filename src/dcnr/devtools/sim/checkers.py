@@ -29,7 +29,7 @@ from dcnr.pnode.fence import FENCE
 from dcnr.pnode.tasks import Backward, Forward, Task, Update
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import KINDS
 from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
 from dcnr.session.notices import NOTICES
@@ -315,7 +315,7 @@ class Watch:
                 self.wrong_at_end = self.wrong - wrong
             kept = [p.name for p in self._world.live_processes() if any(s == checkers.session for s, _ in p.guarded)]
             told = (
-                checkers.state.state == "finished"
+                checkers.state.status == "finished"
                 and checkers.acquires == 1
                 and all(p.boot == 1 for p in self._world.processes)
             )
@@ -355,7 +355,7 @@ class Checkers:
         self.state = SessionState()
         self.session: SessionId | None = None
         """Since it has a log."""
-        self.manifests: dict[Sha256, Manifest] = {}
+        self.manifests: dict[Sha256, CheckpointManifest] = {}
         self.rollbacks = 0
         self._told = 0
         """The newest step that was reported to clients."""
@@ -451,7 +451,7 @@ class Checkers:
         if data is None or base.step <= self.state.newest().step:
             raise Violation("CheckpointAtomic", f"base {base} is no commit and no newer manifest")
         try:
-            manifest = Manifest.from_bytes(data, base.manifest)
+            manifest = CheckpointManifest.from_bytes(data, base.manifest)
         except ProtocolError as error:
             raise Violation("CheckpointAtomic", str(error)) from error
         newest = self.state.newest()
@@ -499,7 +499,7 @@ class Checkers:
         if data is None:
             raise Violation("CheckpointAtomic", f"Commit({base.step}) names a manifest that is not stored")
         try:
-            manifest = Manifest.from_bytes(data, base.manifest)
+            manifest = CheckpointManifest.from_bytes(data, base.manifest)
         except ProtocolError as error:
             raise Violation("CheckpointAtomic", str(error)) from error
         self.manifests[base.manifest] = manifest
@@ -543,7 +543,7 @@ class Checkers:
     def deleted(self, key: str) -> None:
         """Check that no object of a valid commit or of the base is deleted, unless the session is."""
         assert self.session is not None
-        if self.state.state == "deleted":
+        if self.state.status == "deleted":
             return
         for base in (*self.state.commits, self.state.base):
             if base.manifest is None or base.manifest not in self.manifests:

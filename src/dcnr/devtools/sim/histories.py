@@ -14,7 +14,7 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import SessionId
 from dcnr.machine import Effect, Event, StoreCreate
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.log import Base, Entry, Kind, SessionState, apply_entry, log_key, manifest_key, object_key, record_key
 from dcnr.session.release import shared_key
@@ -43,7 +43,11 @@ def _states(objects: Mapping[str, bytes], session: SessionId, commit: Base) -> s
     """Of a commit whose manifest is there."""
     assert commit.manifest is not None
     data = objects.get(manifest_key(session, commit.manifest))
-    return set() if data is None else {object_key(session, s.sha256) for s in Manifest.from_bytes(data).states.values()}
+    return (
+        set()
+        if data is None
+        else {object_key(session, s.sha256) for s in CheckpointManifest.from_bytes(data).states.values()}
+    )
 
 
 def _complete(objects: Mapping[str, bytes], session: SessionId, commit: Base, also: str = "") -> bool:

@@ -32,7 +32,7 @@ from dcnr.errors import Refused, StoreError
 from dcnr.ids import Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
@@ -255,7 +255,7 @@ class _Story:
         """Nobody is told the steps up to a manifest that was lost before the mirror had copied it."""
         stored = (data for key, data in self.world.mirror.objects.items() if "/manifests/" in key)
         copied = {Sha256(hashlib.sha256(data).hexdigest()): data for data in stored}
-        manifests = (Manifest.from_bytes(data, sha256) for sha256, data in copied.items())
+        manifests = (CheckpointManifest.from_bytes(data, sha256) for sha256, data in copied.items())
         return max((each.losses[0][0] - 1 for each in manifests if each.previous not in (None, *copied)), default=0)
 
     def _return(self) -> None:

@@ -22,7 +22,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.record import Record
-from dcnr.session.shards import SLICES_MOST
+from dcnr.session.shards import SHARDS_MOST
 
 Home = dict[tuple[SessionId, Sha256], bytes]
 Gradients = dict[int, Mapping[str, Digest]]
@@ -120,7 +120,7 @@ class ModelExecutor:
 
     def _write(self, name: tuple[str, int, int, int], content: Any) -> t.Written:
         """``name``: the kind, the step, the slice, and the number of slices."""
-        assert 0 <= name[2] < name[3] <= SLICES_MOST, name
+        assert 0 <= name[2] < name[3] <= SHARDS_MOST, name
         data = json_bytes({"name": name, "content": content})
         sha256 = Sha256(hashlib.sha256(data).hexdigest())
         self._snapshots[t.shared(self.session), sha256] = data

@@ -14,7 +14,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.session.dataset import TokenizerRef
-from dcnr.session.release import Release, Weights, description_key, entry_key, weights_key
+from dcnr.session.release import Release, WeightsObject, description_key, entry_key, weights_key
 
 ANSWERING: Final = ("answers one", "answers two")
 """Releases of a model that answers questions. The first one is the current one."""
@@ -36,7 +36,7 @@ def a_release(
         network_name=network.definition.name,
         rewrites=rewritten(network, TRAINING).rewrites,
         weights={
-            vnode: Weights(sha256=Sha256(hashlib.sha256(data).hexdigest()), size_bytes=len(data))  # type: ignore[misc]
+            vnode: WeightsObject(sha256=Sha256(hashlib.sha256(data).hexdigest()), size_bytes=len(data))  # type: ignore[misc]
             for vnode, data in objects.items()
         },
     )

@@ -9,7 +9,7 @@ from dcnr.ids import PeerId
 from dcnr.orchestrator.data_parallel.broadcast import Passing
 from dcnr.orchestrator.data_parallel.transfers import Orders, Patience
 from dcnr.orchestrator.data_parallel.weight_versions import Versions
-from dcnr.session.shards import slice_count, sum_bytes, trained_values
+from dcnr.session.shards import shard_count, sum_bytes, trained_values
 
 if TYPE_CHECKING:
     from dcnr.orchestrator.session.owner import Owner
@@ -21,7 +21,7 @@ class Exchange:
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
         self.values = trained_values(owner.network)
-        self.slices = slice_count(self.values, owner.effects.limits.slice_values)
+        self.slices = shard_count(self.values, owner.effects.limits.slice_values)
         effects, recipe = owner.effects, owner.recipe
         base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
         # A line may carry two sums for each open step, and slices of both changes and complete weights.

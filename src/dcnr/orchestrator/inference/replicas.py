@@ -23,7 +23,7 @@ from dcnr.orchestrator.inference.replica_placement import Need, choose, speeds
 from dcnr.orchestrator.inference.splitting import Line, divide, line_of, states_of
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release
 from dcnr.trust.responses import served_id
@@ -36,7 +36,7 @@ class Weights:
     owner: Owner
     """A session, or what stands for one with the weights of a release."""
     step: int
-    manifest: Manifest
+    manifest: CheckpointManifest
     precision: str
     tokenizer: TokenizerRef | None
     release: Release | None

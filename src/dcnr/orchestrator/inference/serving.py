@@ -23,7 +23,7 @@ from dcnr.orchestrator.placement.problem import Placement
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Base
 
@@ -359,12 +359,12 @@ class Serving:
         self.effects.flows.start(owner.commits.load(), loaded)
 
     @staticmethod
-    def _known(held: ServingSet) -> Manifest | None:
+    def _known(held: ServingSet) -> CheckpointManifest | None:
         """The manifest of the set's base, if it has been read."""
         commits, sha256 = held.owner.commits, held.base.manifest
         return commits.initial if sha256 is None else commits.manifests.get(sha256)
 
-    def _ticket(self, held: ServingSet, placement: dict[VNodeId, PeerId], manifest: Manifest | None) -> None:
+    def _ticket(self, held: ServingSet, placement: dict[VNodeId, PeerId], manifest: CheckpointManifest | None) -> None:
         peers = sorted(set(placement.values()))
         if any(self.effects.nodes.usable(peer) is None for peer in peers):
             self._lost(held, "a PNode left while its tickets were being made")
@@ -377,7 +377,7 @@ class Serving:
         for peer in peers:
             self.effects.send(peer, self._tickets(held, peer, manifest))
 
-    def _tickets(self, held: ServingSet, peer: PeerId, manifest: Manifest | None) -> m.Tickets:
+    def _tickets(self, held: ServingSet, peer: PeerId, manifest: CheckpointManifest | None) -> m.Tickets:
         owner = held.owner
         token = self.effects.token(f"objects/{owner.id}/read")
         if manifest is None:

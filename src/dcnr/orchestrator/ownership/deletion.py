@@ -32,5 +32,5 @@ async def continue_removal(effects: Effects, session: SessionId, keys: Collectio
     """Called with the keys of a session without a record: remove the rest if it was deleted. Otherwise it may be about to be
     created, or somebody has lost its record."""
     with suppress(ProtocolError):
-        if 0 < len(_rest(keys, session)) < len(keys) and (await read_state(effects, session)).state == "deleted":
+        if 0 < len(_rest(keys, session)) < len(keys) and (await read_state(effects, session)).status == "deleted":
             await remove(effects, session)

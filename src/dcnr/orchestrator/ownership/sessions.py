@@ -156,7 +156,7 @@ class Sessions:
         if record is not None and network is None:
             raise ProtocolError(f"model {record.network} is missing")
         state = await read_state(self._effects, session)
-        if state.state == "deleted":
+        if state.status == "deleted":
             self._forget(session, state)
             if record is not None:  # The orchestrator that deleted it has not removed it completely.
                 self._effects.flows.start(remove(self._effects, session))
@@ -208,7 +208,7 @@ class Sessions:
 
     def _superseded(self, owner: Owner) -> None:
         """Follow a session, because another orchestrator owns it, or forget it, because another one has deleted it."""
-        if owner.state.state == "deleted":
+        if owner.state.status == "deleted":
             self._forget(owner.id, owner.state)
         elif self.owners.get(owner.id) is owner:
             self._effects.flows.start(self.read(owner.id))
@@ -317,7 +317,7 @@ class Sessions:
     @property
     def unfinished(self) -> int:
         """Number of sessions that have not ended, those of other orchestrators included."""
-        return sum(owner.state.state not in ENDED for owner in self.owners.values())
+        return sum(owner.state.status not in ENDED for owner in self.owners.values())
 
     def place_if_waiting(self) -> None:
         """Let all waiting sessions try again."""
@@ -377,7 +377,7 @@ class Sessions:
         except ProtocolError as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
             return owner
-        if owner.phase in ENDED and (state.owner != owner.state.owner or state.state not in ENDED):
+        if owner.phase in ENDED and (state.owner != owner.state.owner or state.status not in ENDED):
             # Another orchestrator has continued the session. What was begun here must not write to its log.
             owner.log.retire()
             await self.read(owner.id)

@@ -93,7 +93,7 @@ class Sharing:
 
     def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
         self._costs = costs_of(problem)
-        self._slices = shards.slice_count(self._costs.values, LIMITS.slice_values)
+        self._slices = shards.shard_count(self._costs.values, LIMITS.slice_values)
         here = {one.peer: one for one in problem.candidates}
         need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
         others = (

@@ -429,7 +429,7 @@ class Clients:
 
     async def _resume(self, owner: Owner, extension: Extension | None = None) -> None:
         check_charter(self._effects, owner.network.id, owner.record.dataset)
-        if owner.state.state in ENDED:
+        if owner.state.status in ENDED:
             check_limit(self._effects, "sessions", 1 + self._sessions.unfinished)
         if await self._effects.read(dataset.manifest_key(owner.record.dataset)) is None:
             raise Refused(f"its dataset {owner.record.dataset[:12]} was deleted: add the same data again first")

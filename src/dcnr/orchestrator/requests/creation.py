@@ -29,14 +29,14 @@ from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
-from dcnr.session.checkpoint import Manifest, checkpoint_named
+from dcnr.session.checkpoint import CheckpointManifest, checkpoint_named
 from dcnr.session.columns import reading
 from dcnr.session.fit import context_of, same_weights
 from dcnr.session.log import SessionState, manifest_key, object_key, record_key
 from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
 from dcnr.session.recipe import PORTABLE, Recipe
-from dcnr.session.record import Record, Source, check_name
+from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.session.release import release_in
 
 
@@ -126,7 +126,7 @@ class Creation:
             raise InvalidNetwork([f"model {network.definition.name!r} has no cost, which training needs"])
         return recipe
 
-    async def _source(self, name: str, network: Network) -> tuple[Learned, Source]:
+    async def _source(self, name: str, network: Network) -> tuple[Learned, InitialCheckpoint]:
         """Find the commit that ``SESSION[@STEP]`` names, or the release. Raises :class:`UsageError`, or :class:`InvalidNetwork` with
         every parameter that differs."""
         session, step = checkpoint_named(name)
@@ -163,7 +163,7 @@ class Creation:
             definition=owner.written.definition,
             manifest=await self._effects.dataset(owner.record.dataset),
         )
-        return learned, Source(session=owner.id, step=commit.step, manifest=commit.manifest)
+        return learned, InitialCheckpoint(session=owner.id, step=commit.step, manifest=commit.manifest)
 
     async def _copy_source(self, record: Record) -> None:
         """Copy the initial weights to the new session, so that it does not depend on the source. Those of a release stay where they are:
@@ -179,7 +179,7 @@ class Creation:
         unreadable = "the checkpoint of --init-from cannot be read, it may have been deleted meanwhile"
         key = manifest_key(source.session, source.manifest)
         try:
-            manifest = Manifest.from_bytes(await self._effects.read(key) or b"", source.manifest)
+            manifest = CheckpointManifest.from_bytes(await self._effects.read(key) or b"", source.manifest)
         except ProtocolError as error:
             raise Unavailable(f"{unreadable}: {key}: {error}") from error
         shas = dict.fromkeys(state.sha256 for state in manifest.states.values())

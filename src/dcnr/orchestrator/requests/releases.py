@@ -40,7 +40,7 @@ from dcnr.session.release import (
     WEIGHTS,
     Release,
     Releases,
-    Weights,
+    WeightsObject,
     check_release_name,
     description_key,
     entry_key,
@@ -390,7 +390,7 @@ class StoredReleases:
         rows = owner.record.rows_validation
         return Asked(lambda then: self._evaluate(owner, commit, rows, then, operator=operator))
 
-    async def _weights(self, request: int, owner: Owner, commit: Base) -> Mapping[VNodeId, Weights]:
+    async def _weights(self, request: int, owner: Owner, commit: Base) -> Mapping[VNodeId, WeightsObject]:
         """Copy the weights of a checkpoint inside the store, without the optimizer's state."""
         await owner.commits.load()
         assert commit.manifest is not None
@@ -399,18 +399,18 @@ class StoredReleases:
             raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id} cannot be read")
         size, done = sum(state.size_bytes for state in manifest.states.values()), 0
         self._tell(request, done, size)
-        weights: dict[VNodeId, Weights] = {}
+        weights: dict[VNodeId, WeightsObject] = {}
         for vnode, state in manifest.states.items():
             found = await self._effects.weights_of(object_key(owner.id, state.sha256))
             if found.damaged:
                 raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {found.damaged}")
-            weights[vnode] = Weights(sha256=found.sha256, size_bytes=found.size_bytes)
+            weights[vnode] = WeightsObject(sha256=found.sha256, size_bytes=found.size_bytes)
             done += state.size_bytes
             self._tell(request, done, size)
         return weights
 
     async def _of_session(
-        self, owner: Owner, step: int, name: str, weights: Mapping[VNodeId, Weights], validated: Mapping[str, int]
+        self, owner: Owner, step: int, name: str, weights: Mapping[VNodeId, WeightsObject], validated: Mapping[str, int]
     ) -> Release:
         record, base = owner.record, self.base(owner.record)
         inherited = {} if base is None else {"base": base.name}

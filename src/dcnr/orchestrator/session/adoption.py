@@ -28,8 +28,8 @@ async def acquire(owner: Owner) -> None:
     """Write ``Acquire``. Then a new session is placed. The hosts of an interrupted one continue, or it is rolled back to its newest
     complete state."""
     await owner.log.acquire()
-    if owner.state.state in ENDED:  # An earlier process of this orchestrator has written that.
-        owner.become(Phase(owner.state.state))
+    if owner.state.status in ENDED:  # An earlier process of this orchestrator has written that.
+        owner.become(Phase(owner.state.status))
         owner.reason = owner.state.reason
         return
     if owner.done_step() < owner.state.furthest().step:

@@ -184,7 +184,7 @@ class Owner:
     @property
     def status(self) -> str:
         """The phase, as reported to clients."""
-        return self.state.state if self.phase is Phase.DELETING else self.phase.reported
+        return self.state.status if self.phase is Phase.DELETING else self.phase.reported
 
     def become(self, phase: Phase) -> None:
         """Change the phase, which :data:`~dcnr.orchestrator.session.phase.CHANGES` must allow."""
@@ -359,7 +359,7 @@ class Owner:
     def follow(self, state: SessionState) -> None:
         """Another orchestrator owns the session, or it has ended. ``state`` is the current state of the log."""
         self.log.state = state
-        self.become(Phase(state.state) if state.state in ENDED else Phase.FOLLOWED)
+        self.become(Phase(state.status) if state.status in ENDED else Phase.FOLLOWED)
         self.reason = state.reason
 
     def _leave(self, phase: Phase, reason: str) -> None:

@@ -15,9 +15,9 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
 from dcnr.session import events
-from dcnr.session.checkpoint import Manifest, StoredState
+from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Base, Kind, manifest_key, object_key, objects_prefix
-from dcnr.session.record import Source
+from dcnr.session.record import InitialCheckpoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,16 +42,16 @@ class Commits:
         log: SessionLog,
         id: SessionId,
         network: Network,
-        init: Source | None,
+        init: InitialCheckpoint | None,
         emit: Callable[[events.SessionEvent], None],
         active: Callable[[], bool],
     ) -> None:
-        self.manifests: dict[Sha256, Manifest] = {}
+        self.manifests: dict[Sha256, CheckpointManifest] = {}
         self.losses: dict[int, float] = {}
         """Loss of every step, for the manifests. Each manifest has the losses of its own steps."""
         self.scales: dict[int, float] = {}
         """The same for clipping factors; 1.0 is left out."""
-        self.initial: Manifest | None = None
+        self.initial: CheckpointManifest | None = None
         """Manifest of the initial weights, if they come from another session."""
         self.stateful = tuple(v for v, info in network.vnodes.items() if info.parameters)
         self.in_use: Callable[[int], bool] = lambda step: False
@@ -86,7 +86,7 @@ class Commits:
             try:
                 if data is None:
                     raise ProtocolError("it is missing")
-                manifest = Manifest.from_bytes(data, sha256)
+                manifest = CheckpointManifest.from_bytes(data, sha256)
                 manifest.check(step, {v: self.version(v, step) for v in self.stateful})
                 self.manifests[sha256] = manifest
             except ProtocolError as error:
@@ -112,9 +112,9 @@ class Commits:
                 pass  # Then only the newest commit can be used.
         await self.load()
 
-    async def _read(self, sha256: Sha256) -> Manifest:
+    async def _read(self, sha256: Sha256) -> CheckpointManifest:
         """Raises :class:`ProtocolError` if the manifest is missing or damaged."""
-        return Manifest.from_bytes(await self._effects.read(manifest_key(self._id, sha256)) or b"", sha256)
+        return CheckpointManifest.from_bytes(await self._effects.read(manifest_key(self._id, sha256)) or b"", sha256)
 
     def states(self, manifest: Sha256 | None) -> dict[VNodeId, StoredState | None]:
         """Those in a known manifest; ``None`` = the initial ones."""
@@ -128,7 +128,7 @@ class Commits:
 
     async def load_losses(self) -> None:
         """Read losses and clipping factors of all steps up to the newest commit or base, from its manifest to the first."""
-        found: list[Manifest] = []
+        found: list[CheckpointManifest] = []
         sha256 = self._log.state.furthest().manifest
         while sha256 is not None:
             try:
@@ -158,7 +158,7 @@ class Commits:
         """Store a manifest that describes the state after ``step`` as the successor of the newest commit."""
         previous = self._log.state.newest()
         steps = range(previous.step + 1, step + 1)
-        manifest = Manifest(
+        manifest = CheckpointManifest(
             step=step,
             states=states,
             losses=tuple((t, self.losses[t]) for t in steps),

@@ -4,7 +4,7 @@ They are run like those of :mod:`dcnr.pnode.tasks`, by a worker of their own (:c
 side by side, everything else in order. Credits and sums of a step that is over have no effect, and do not fail.
 
 Objects lie in the home, by their sha256: states under the session, and sums, updates and complete weights, which others may need, under
-:func:`~dcnr.ids.shared`. These three are written in slices, from 1 to :data:`dcnr.session.shards.SLICES_MOST`, and each slice is an object.
+:func:`~dcnr.ids.shared`. These three are written in slices, from 1 to :data:`dcnr.session.shards.SHARDS_MOST`, and each slice is an object.
 """
 
 from __future__ import annotations

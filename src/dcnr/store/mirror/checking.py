@@ -137,7 +137,7 @@ class _Walk:
             if (data := await self._entry(log)) is None:
                 return  # It is unknown which checkpoints are needed.
             manifests.append(log.take(data))
-        if log.state.state == "deleted" or not (last or record_key(id) in keys):
+        if log.state.status == "deleted" or not (last or record_key(id) in keys):
             return
         data = await self._object(record_key(id))
         init = None if data is None else Record.from_bytes(data).init

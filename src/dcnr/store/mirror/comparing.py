@@ -47,5 +47,5 @@ async def _contents(store: Store) -> dict[str, str]:
             record, log = Record.from_bytes(await store.get(record_key(session))), Log(session)
             await log.read(store)
             first, name = [session, *lineage.former_ids(record)][-1], f" ({record.name})" if record.name else ""
-            found[f"session {first[:12]}{name}"] = f"{log.state.state}, checkpoint of step {log.state.newest().step}"
+            found[f"session {first[:12]}{name}"] = f"{log.state.status}, checkpoint of step {log.state.newest().step}"
     return found

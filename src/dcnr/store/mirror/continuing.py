@@ -87,7 +87,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     closing = Entry.from_bytes(data)
     if len(entries) < closing.index - 1:
         raise NotFound(f"{log.next_key} is missing")
-    if log.state.state == "deleted":
+    if log.state.status == "deleted":
         return f"session {old.id[:12]} was deleted"
     await _checkpoint(store, old.id, new.id, manifests[0])
     for manifest in dict.fromkeys(filter(None, manifests)):
@@ -100,8 +100,8 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     continued.take(data)
     step, name = continued.state.newest().step, f" ({old.name})" if old.name else ""
     where = f"with its checkpoint of step {step}" if step else "without a checkpoint"
-    ends = ": later steps are computed again" if continued.state.state in ("new", "running") else ""
-    return f"session {old.id[:12]}{name} is session {new.id[:12]} here, {continued.state.state}, {where}{ends}"
+    ends = ": later steps are computed again" if continued.state.status in ("new", "running") else ""
+    return f"session {old.id[:12]}{name} is session {new.id[:12]} here, {continued.state.status}, {where}{ends}"
 
 
 async def _commits(store: Store, log: Log, new: SessionId) -> tuple[Base, ...]:
@@ -135,8 +135,8 @@ def _closing(log: Log, commits: tuple[Base, ...], peer: PeerId) -> Entry:
     state = replace(state, base=state.newest())
     if state.validation.get("step", 0) > state.base.step:
         state = replace(state, validation={})
-    if state.state == "finished" and state.base != log.state.newest():
-        state = replace(state, state="suspended", reason="its last checkpoint was damaged in the mirror")
+    if state.status == "finished" and state.base != log.state.newest():
+        state = replace(state, status="suspended", reason="its last checkpoint was damaged in the mirror")
     index = LogIndex(state.last + 1)
     return Entry(
         index=index,

@@ -165,7 +165,7 @@ class Copier:
     async def _session(self, id: SessionId, stored: set[str], copied: set[str]) -> None:
         """``stored`` and ``copied``: its keys in the store and in the mirror. Raises :class:`Damaged`."""
         logged = {key for key in stored if key.startswith(log_prefix(id)) or key == record_key(id)}
-        running = id in self._sessions and self._sessions[id].stored.state.state == "running"
+        running = id in self._sessions and self._sessions[id].stored.state.status == "running"
         if not running and (not logged or logged <= copied <= stored):
             self._sessions.pop(id, None)
             return
@@ -173,7 +173,7 @@ class Copier:
         session.waiting += await session.stored.read(self._store)
         if session.stored.next_key in copied:
             raise Damaged(f"{session.stored.next_key} is missing in the store")
-        if session.stored.state.state == "deleted":
+        if session.stored.state.status == "deleted":
             await self._entries(session, session.stored.state.last)
             await self._delete([key for key in copied if not key.startswith(log_prefix(id))])
             return
@@ -229,7 +229,7 @@ class Copier:
     async def _entries(self, session: _Session, last: int) -> None:
         """Copy entries up to ``last``, or up to a commit that is neither complete in the mirror nor dropped."""
         id, now = session.stored.session, session.stored.state
-        needed = {} if now.state == "deleted" else {commit.manifest: commit for commit in now.commits}
+        needed = {} if now.status == "deleted" else {commit.manifest: commit for commit in now.commits}
         while session.copied.state.last < last:
             key, data, after = session.copied.next_key, session.waiting[0], session.copied.fork()
             manifest = after.take(data)

@@ -6,7 +6,7 @@ import copy
 
 from dcnr.ids import SessionId, Sha256
 from dcnr.runtime.ports import Store
-from dcnr.session.checkpoint import Manifest
+from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, log_key, manifest_key, object_key
 from dcnr.store.mirror.objects import read
 
@@ -53,5 +53,5 @@ async def states(store: Store, session: SessionId, manifest: Sha256 | None) -> f
     """The keys of the objects of a checkpoint. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
     if manifest is None:
         return frozenset()
-    found = Manifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)
+    found = CheckpointManifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)
     return frozenset(object_key(session, state.sha256) for state in found.states.values())
