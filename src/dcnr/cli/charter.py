@@ -1,4 +1,4 @@
-"""``dcnr charter``: what a community agrees on, and how its governors change it.
+"""``dcnr charter``: write, sign and publish the rules of a community.
 
 A charter file has all versions. The newest one may still need signatures: governors send the file to each other until it has them.
 """
@@ -97,7 +97,7 @@ def new(
     ] = False,
     output: OutputOption = None,
 ) -> None:
-    """Write the first charter of a new community, signed with your key. Options for keys and ids can be repeated.
+    """Write and sign the first charter of a new community. Options for keys and ids can be repeated.
 
     `dcnr orchestrator` founds a community without this command, too: then you are its only governor.
     """
@@ -180,10 +180,10 @@ def propose(
     output: OutputOption = None,
     network: NetworkOption = None,
 ) -> None:
-    """Change the charter: write the next version, signed with your key. Options for keys and ids can be repeated.
+    """Write and sign the next version of the charter. Options for keys and ids can be repeated.
 
-    Without FILE, the running network adopts the new version at once if your signature is enough. Otherwise, and with --output,
-    it is written to a file, which the other governors sign.
+    Without FILE, the running network adopts the new version at once if your signature is enough. Otherwise, and with --output, it is
+    written to a file, which the other governors sign.
 
     If two versions compete, the new one ends this fork: it continues the one that the file or the network follows.
     """
@@ -239,7 +239,7 @@ def propose(
 @app.command("sign")
 @command
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
-    """Show what the newest version in a charter file changes, and add your signature to the file."""
+    """Sign the newest version in a charter file, and show its changes."""
     from dcnr.runtime.durable import replace_durably
     from dcnr.system.charter_files import add_signature, read_draft, to_file
 
@@ -317,7 +317,7 @@ def show(
 @app.command("publish")
 @command
 def publish(files: FilesArgument, network: NetworkOption = None) -> None:
-    """Let the running network adopt the newest version in a charter file. Signatures in several copies are combined."""
+    """Make the network adopt the newest version in a charter file. Signatures in several copies are combined."""
     draft = _read(files)
     if draft.proposal is not None:
         raise Refused(f"{draft.proposal} needs {draft.proposal.lacks}: they add them with `dcnr charter sign FILE`")
@@ -367,7 +367,7 @@ def _write_new(path: Path, draft: Draft) -> Path:
 
 
 def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
-    """The charter after those before it, with this person's signature if it counts. Raises :class:`UsageError` for wrong values."""
+    """Appends ``charter`` to the versions ``before``, signed by the user if that counts. Raises :class:`UsageError` for invalid values."""
     from dcnr.system.charter_files import read_draft, seal
     from dcnr.trust.charter import read_charter
 
@@ -393,7 +393,7 @@ def _signed(charter: Charter, before: Sequence[bytes]) -> Draft:
 
 
 def _ids(given: Keys, option: str) -> tuple[str, ...]:
-    """Keys or ids, each given alone or with others, separated by commas. Raises :class:`UsageError`."""
+    """Parses the keys or ids of a repeatable, comma-separated option. Raises :class:`UsageError`."""
     from dcnr.trust.charter import is_id
 
     found = [one.strip().lower() for text in given or () for one in text.split(",") if one.strip()]
@@ -413,7 +413,7 @@ def _with(first: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _edited(old: Charter, field: str, add: Keys, remove: Keys) -> tuple[str, ...] | None:
-    """The new value of a list. Raises :class:`UsageError` for a key that is there already, or is not there."""
+    """Returns a charter's list ``field`` after additions and removals. Raises :class:`UsageError` if one would change nothing."""
     before: tuple[str, ...] | None = getattr(old, field)
     word = LISTS[field]
     added, removed = _ids(add, f"--add-{word}"), _ids(remove, f"--remove-{word}")
@@ -429,7 +429,7 @@ def _edited(old: Charter, field: str, add: Keys, remove: Keys) -> tuple[str, ...
 
 
 def _limited(old: Mapping[str, int], given: list[str] | None) -> dict[str, int]:
-    """The limits after those that were given. Raises :class:`UsageError`."""
+    """Returns the charter's limits updated with the values of ``--limit``. Raises :class:`UsageError`."""
     from dcnr.trust.charter import LIMITS
 
     found = dict(old)

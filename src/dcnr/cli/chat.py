@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client, LoopThread
 
 DEFAULT = "Qwen/Qwen3-0.6B"
-"""Apache 2.0 without a gate, more than 100 languages, and small enough for a CPU with 8 GB of memory."""
+"""Default chat model: Apache 2.0, not gated, more than 100 languages, and small enough for a CPU with 8 GB of memory."""
 CONTEXT = 2048
-"""Longest conversation, in tokens, with a model that is downloaded for it. So the default one needs 2.7 GB of memory; 4096 take 1 GB more."""
+"""Context length of a model that is downloaded for a chat. With it the default model needs 2.7 GB of memory; 4096 take 1 GB more."""
 MEMORY_SHARE = 0.75
-"""Of the available memory, which a network offers that runs only for a conversation."""
+"""Share of the available memory that is offered by a network started only for a chat."""
 
 
 @command
@@ -91,9 +91,9 @@ def chat(
     yes: YesOption = False,
     network: NetworkOption = None,
 ) -> None:
-    """Talk to a model. Without a network, it starts one for the conversation.
+    """Chat with a model in the terminal. If no network runs, one is started for the conversation.
 
-    Ctrl-C stops an answer, Ctrl-D ends. From a pipe, each line is a message.
+    Ctrl-C stops a response, Ctrl-D ends. From a pipe, each line is a message.
     """
     given = {
         "temperature": temperature,
@@ -126,7 +126,7 @@ def chat(
 
 @contextmanager
 def _network(given: str | None) -> Iterator[str]:
-    """The address of a network. If none runs, one runs meanwhile, with the data of `dcnr up`."""
+    """Yields the address of a network. If none runs, starts one for the duration of the block, in the home folder of `dcnr up`."""
     try:
         address = find_network(given)
     except Unreachable:
@@ -139,7 +139,7 @@ def _network(given: str | None) -> Iterator[str]:
 
     warn("no network is running on this machine: starting one for this conversation")
     home = state_folder() / "up"
-    # Not at a low priority, because a person waits for it. Sessions that go on meanwhile leave the processor to answers.
+    # Not at a low priority, because a person waits for it. Sessions that resume meanwhile yield the processor to inference.
     local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()))
     with up_note("", home), local, up_note(local.address, home):
         yield local.address

@@ -26,7 +26,7 @@ def show(
     ] = None,
     json: JsonOption = False,
 ) -> None:
-    """Show the value of every option and where it is from. Sources are flags, variables, the file and defaults.
+    """Show the value of every option and its source. Sources are flags, variables, the config file and defaults.
 
     `dcnr config show train --lr 1e-3` shows what `dcnr train --lr 1e-3` would use.
     """

@@ -1,5 +1,4 @@
-"""Find the network: ``--network``, ``DCNR_NETWORK``, the one that ``dcnr up`` runs on this machine, or the community that the
-machine has joined."""
+"""Finds the network for a command: ``--network``, ``DCNR_NETWORK``, a local ``dcnr up``, or the community that this machine has joined."""
 
 from __future__ import annotations
 
@@ -21,20 +20,20 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
 
 START_MOST_S = 180.0
-"""Commands wait this long for a network that is starting. After that, it has failed."""
+"""Maximum time that a command waits for a network that is starting. After that, the start counts as failed."""
 START_CHECK_S = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpNote:
-    """What ``dcnr up`` records for the other commands: its orchestrators' addresses, its process id, its home folder."""
+    """Record by which other commands discover a running ``dcnr up``: its orchestrators' addresses, process id and home folder."""
 
     address: str
-    """Of all orchestrators, separated by commas. Empty while they start."""
+    """Comma-separated addresses of all orchestrators. Empty while they start."""
     pid: int
     home: Path
     started: str | float
-    """See :func:`~dcnr.runtime.process_start.is_start_of`."""
+    """Start time of the process, which detects a reused process id (:func:`~dcnr.runtime.process_start.is_start_of`)."""
 
 
 def state_folder() -> Path:
@@ -50,7 +49,7 @@ def running_networks() -> list[UpNote]:
 
 
 def every_network() -> list[UpNote]:
-    """The same, and those that are starting."""
+    """The networks that `dcnr up` runs or is still starting on this machine."""
     try:
         newest = json.loads(_file().read_text())
         notes = [newest, *newest.get("earlier", ()), *newest.get("starting", ())]
@@ -60,7 +59,7 @@ def every_network() -> list[UpNote]:
 
 
 def _running(note: Any) -> UpNote | None:
-    """``None`` if the note is malformed, or if its process has ended (it was killed and could not clean up)."""
+    """Parses a note; ``None`` if it is malformed, or if its process was killed and could not clean up."""
     import psutil
 
     from dcnr.runtime.process_start import is_start_of
@@ -68,7 +67,7 @@ def _running(note: Any) -> UpNote | None:
     try:
         started = note.get("process_started", note.get("process_created"))
         found = UpNote(address=str(note["address"]), pid=int(note["pid"]), home=Path(note["home"]), started=started)
-        # A process id is used again sooner or later; together with the process's start it is not.
+        # Process ids are reused; an id together with the start time is unique.
         return found if is_start_of(found.pid, started) else None
     except (ValueError, KeyError, TypeError, AttributeError, psutil.Error):
         return None
@@ -93,8 +92,7 @@ def up_note(address: str, home: Path) -> Iterator[None]:
 
 
 def _file() -> Path:
-    """The note of the newest network. Its field ``earlier`` has the notes of the others, and ``starting`` those of networks that cannot
-    be used yet."""
+    """Path of the newest network's note. Its field ``earlier`` lists the other networks, and ``starting`` those not yet ready."""
     return state_folder() / "up.json"
 
 
@@ -121,10 +119,10 @@ def _record(*own: UpNote) -> None:
 
 
 def find_network(given: str | None, name: str = "") -> str:
-    """Raises :class:`Unreachable` if no address was given, `dcnr up` is not running, and this machine has joined no community.
+    """Returns the address of the network to use: ``given``, a local `dcnr up`, or the joined community. Raises :class:`Unreachable`.
 
-    ``name``: what the user gave as a file or as a name on the network, and is no file. If it looks like a path, this is
-    what the error is about, which then is a :class:`UsageError`.
+    ``name``: an argument that is no file, and so may be a name on the network. If it looks like a path and there is no network, the error
+    is a :class:`UsageError` about the missing file.
     """
     if given:
         return given
@@ -173,7 +171,7 @@ def warn_of_several(running: Sequence[UpNote], choice: str = "") -> None:
 
 
 def open_client(given: str | None, data_from: str = "", name: str = "") -> Client:
-    """A client of the network that :func:`find_network` finds. ``data_from``: see :data:`~dcnr.cli.options.DataFromOption`."""
+    """Connects to the network that :func:`find_network` finds. ``data_from``: the value of ``--data-from``."""
     from dcnr.roles.client import connect
 
     allowed = parse_hosts(data_from)

@@ -1,4 +1,4 @@
-"""A conversation with a model: what has been said, and how the next answer is asked for."""
+"""State of ``dcnr chat``: the message history, and the inference request for the next response."""
 
 from __future__ import annotations
 
@@ -13,43 +13,43 @@ from dcnr.gateway.responses import Part, Question, answer
 from dcnr.inference.sampling_defaults import own_sampling
 
 FALLBACK_SAMPLING = {"temperature": 0.8}
-"""For models without defaults of their own. At 1, small ones ramble."""
+"""Sampling settings for models without defaults of their own. At temperature 1, small models ramble."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChatSettings:
-    """What is the same for all answers."""
+    """Settings that apply to every response of a conversation."""
 
     system: str = ""
-    """Instructions before the first question."""
+    """System prompt, placed before the first message."""
     max_tokens: int
     sampling: Mapping[str, Any] = field(default_factory=dict)
-    """Settings that replace the model's own, with the names of :class:`~dcnr.protocol.inference.Sampling`."""
+    """Sampling settings that override the model's defaults, by the field names of :class:`~dcnr.protocol.inference.Sampling`."""
     seed: int | None = None
     think: bool = False
-    """Whether models may think first. Only the templates of models that can do both ask for it."""
+    """Value of ``enable_thinking`` for the chat template. Only templates of models with an optional thinking mode read it."""
 
 
 class Conversation:
-    """With ``name`` in ``network``: the weights may change between two questions."""
+    """Chat history with the model ``name`` in ``network``. The model's weights may change between two messages."""
 
     def __init__(self, network: Network, name: str, wishes: ChatSettings) -> None:
         self.said: list[tuple[str, str]] = []
-        """Questions with their answers. An answer that was stopped is there as far as it came."""
+        """Pairs of user message and response. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
-        """So many older ones are gone, because the model cannot read more."""
+        """Number of old exchanges that were dropped to fit the context length."""
         self._network = network
         self._name = name
         self._wishes = wishes
 
     async def model(self) -> Model:
-        """Raises :class:`~dcnr.errors.UnknownName`, :class:`~dcnr.errors.InvalidData` if it reads no text."""
+        """Looks up the model. Raises :class:`~dcnr.errors.UnknownName`, or :class:`~dcnr.errors.InvalidData` if it reads no text."""
         return await self._network.model(self._name)
 
     async def ask(self, question: str) -> AsyncGenerator[Part]:
-        """The answer, part by part. To close the generator stops it.
+        """Streams the response to a user message. Closing the generator cancels the request.
 
-        Raises :class:`~dcnr.errors.UsageError` if the question is too long or the chat template refuses it, and
+        Raises :class:`~dcnr.errors.UsageError` if the message is too long or the chat template refuses it, and
         :class:`~dcnr.errors.Unavailable`.
         """
         model, wishes = await self.model(), self._wishes
@@ -73,11 +73,11 @@ class Conversation:
                 self.said.append((question, text.strip()))
 
     async def _fitting(self, model: Model, question: str) -> Prompt:
-        """The prompt, with as much of what was said as leaves room for the answer."""
+        """Builds the prompt, dropping the oldest exchanges if it would leave too little of the context for the response."""
         room = model.context - min(self._wishes.max_tokens, model.context // 4)
         prompt = await self._prompt(model, question)
         if len(prompt.tokens) > room:
-            # PNodes remember what they have read, up to the first difference. So forget much at once, and not a little each time.
+            # Dropping messages invalidates the prefix cache, so drop many at once instead of a few each time.
             while self.said and len(prompt.tokens) > room // 2:
                 del self.said[0]
                 self.forgotten += 1

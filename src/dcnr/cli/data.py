@@ -1,4 +1,4 @@
-"""``dcnr data``: datasets."""
+"""``dcnr data``: add, list, show and delete datasets."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
 SHOWN_COLUMNS = 20
-"""Number of columns in the table of ``dcnr data show``."""
+"""Maximum number of dataset columns that ``dcnr data show`` lists."""
 
 app = typer.Typer(
     help="Add, list, show and delete datasets. Files are read and tokenized on this machine, then uploaded.",
@@ -93,7 +93,7 @@ def add(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Register a dataset and print its handle. What was found in the files is printed on standard error."""
+    """Upload and register a dataset, and print its handle. A summary of the files' content is printed on standard error."""
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.roles.client import check_reading
@@ -132,14 +132,14 @@ def add(
 
 
 def print_understood(found: Mapping[str, str]) -> None:
-    """Print what was found in data on standard error, one fact per line."""
+    """Prints a summary of a dataset or model on standard error, one field per line."""
     width = max(map(len, found), default=0)
     for name, value in found.items():
         warn(f"{name.ljust(width)}  {value}")
 
 
 def _dtypes(text: str) -> dict[str, str]:
-    """Raises :class:`UsageError`."""
+    """Parses ``--dtype COLUMN=DTYPE,...``. Raises :class:`UsageError`."""
     found: dict[str, str] = {}
     for part in filter(None, text.split(",")):
         # The name of a column may contain an equals sign; a dtype does not.
@@ -151,7 +151,7 @@ def _dtypes(text: str) -> dict[str, str]:
 
 
 def _facts(dataset: str, data: bytes) -> dict[str, Any]:
-    """The fields to print. Counts are tokens (text) or rows (columns); columns are those that a model reads."""
+    """Returns the fields of a dataset to print. Counts are tokens (text) or rows (tables); columns are those that a model reads."""
     from dcnr.session.dataset import Manifest
 
     manifest = Manifest.from_bytes(data)

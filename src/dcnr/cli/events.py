@@ -1,4 +1,4 @@
-"""``dcnr events``: what the orchestrator has decided and noticed."""
+"""``dcnr events``: the orchestrator's event log."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def events(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show what the orchestrator decided and noticed, and why. --verbose and --json print the fields."""
+    """Show the orchestrator's decisions and observations. --verbose and --json print the fields of each event."""
     from dcnr.cli.show.display import EventLines
     from dcnr.client.description import explain
     from dcnr.system.logs import in_short

@@ -37,10 +37,9 @@ def explain(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Explain the placement of a VNode, a PNode or a step.
+    """Explain where a VNode or step ran, or what a PNode hosts.
 
-    For a VNode: why it is on its PNode. For a PNode: what it hosts, and why. For a step: where it was computed, and how
-    long it took.
+    For a VNode: why it is on its PNode. For a PNode: what it hosts, and why. For a step: where it was computed, and how long it took.
     """
     from dcnr.membership.names import Names, name_of
 
@@ -70,7 +69,7 @@ def explain(
 
 
 def _explain_in_session(net: Client, session: str | None, subject: str) -> dict[str, Any]:
-    """A VNode or a step."""
+    """Explains a VNode or a step of the given session, or of the newest one."""
     if session is not None:
         chosen = net.session(session).info()
     elif sessions := net.sessions():
@@ -271,7 +270,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
 
 
 def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:
-    """The running sessions that would use a PNode if all lines were local, but not as they are."""
+    """Describes the running sessions that would use a PNode if all connections were local, but not at their real bandwidth."""
     from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Problem
     from dcnr.orchestrator.placement.search import solve
     from dcnr.session.record import Record

@@ -41,9 +41,9 @@ _OF_A_MODEL = (
     "added_tokens.json",
     "chat_template.jinja",
 )
-"""Files that ``transformers`` reads, in small letters."""
+"""Lower-case patterns of the model files that ``transformers`` reads."""
 FORMAT = "dcnr-1"
-"""Of the names and metadata in an exported file."""
+"""Format version of the tensor names and metadata in an exported safetensors file."""
 
 
 @command
@@ -78,7 +78,7 @@ def export(
 
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
-    """Write a file, of which one VNode is in memory at a time. Returns the dtype of most weights. A file that cannot be completed is removed."""
+    """Writes weights to a safetensors file, one VNode in memory at a time, and returns the dominant dtype. A partial file is removed."""
     from dcnr.model.analysis import analyse
     from dcnr.runtime.durable import replacing
     from dcnr.runtime.tensors import widened
@@ -90,7 +90,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     widest = [
         (f"{vnode}.{spec.name}", "F64", spec.shape) for vnode in weights.vnodes for spec in nodes[vnode].parameters
     ]
-    # The dtypes are known when everything has been read, so the opening is written last, into a space where any fits.
+    # The dtypes are known only after reading everything, so the header is written last, into space reserved for the longest one.
     space = len(encode_header(widest, metadata)) + 8 * len(widest)
     tensors: list[tuple[str, str, Sequence[int]]] = []
     sizes = Counter[str]()
@@ -101,7 +101,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
                 progress("writing", done, total)
             for name, array in weights.read_stored(vnode).items():
                 if array.itemsize == 2 and array.size % 2:
-                    # Readers want numbers at multiples of their size, and a file cannot have gaps.
+                    # Readers need aligned elements, and the format allows no padding between tensors.
                     array = widened(array)
                 dtype = "bfloat16" if array.dtype.name == "uint16" else array.dtype.name
                 tensors.append((name, NAMES[dtype], array.shape))
@@ -122,7 +122,7 @@ def export_hf(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Write a model as a folder that the library transformers loads, with its tokenizer.
+    """Write a model as a folder that `transformers` loads. The tokenizer is included.
 
     The model must have the graph of one of the supported families. Otherwise the first difference is shown; export writes any model.
     """
@@ -143,14 +143,14 @@ def export_hf(
 
 
 def _named(weights: Weights) -> str:
-    """A release has no step. "Step 0" would suggest that it is not trained."""
+    """Returns the name of the weights, with their step if they have one. For a release, "step 0" would suggest that it is untrained."""
     return weights.name + f", step {weights.step}" * bool(weights.step)
 
 
 @contextmanager
 def whole_folder(folder: Path) -> Iterator[Path]:
-    """A folder whose files move to ``folder`` if the block succeeds. The files of a model that was there before are deleted then, because
-    programs could read them in place of the new ones, or with them."""
+    """Yields a staging folder whose files move to ``folder`` if the block succeeds. Files of a previous model there are then deleted,
+    because programs could read them instead of, or together with, the new ones."""
     parent = folder.resolve().parent
     if not parent.is_dir():
         raise UsageError(f"folder not found: {parent}")
@@ -170,7 +170,7 @@ def whole_folder(folder: Path) -> Iterator[Path]:
 
 @contextmanager
 def _naming(path: Path) -> Iterator[None]:
-    """Errors of writing, such as that of a full disk, know no file."""
+    """Adds ``path`` to an ``OSError`` that names no file, such as that of a full disk."""
     try:
         yield
     except OSError as error:

@@ -56,10 +56,10 @@ def forward(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Compute the outputs of a model for given inputs.
+    """Run a forward pass on inputs from a file.
 
-    The weights are those of the newest checkpoint, or the initial ones if there is none. A table may have the same columns as the
-    training data, and more.
+    The weights are those of the newest checkpoint, or the initial ones if there is none. A table may have the same columns as the training
+    data, and more.
     """
     from dcnr.data.tables.rows import names_in
 
@@ -90,7 +90,7 @@ def forward(
 
 
 def write_npz(path: Path, arrays: Mapping[str, Any]) -> None:
-    """``numpy.savez`` is not used, because an output could have the name of one of its options."""
+    """Writes arrays to an npz file. ``numpy.savez`` is not used, because an output could have the name of one of its options."""
     import numpy as np
 
     with _replacing(path) as fresh, zipfile.ZipFile(fresh, "w") as archive:
@@ -100,7 +100,7 @@ def write_npz(path: Path, arrays: Mapping[str, Any]) -> None:
 
 
 def write_csv(path: Path, arrays: Mapping[str, Any], predicted: Mapping[str, Sequence[str]]) -> None:
-    """A row for each row of the input: the predicted labels, then the elements of every output, as ``logits.0``."""
+    """Writes a CSV row per input example: the predicted labels, then the elements of every output, in columns such as ``logits.0``."""
     import numpy as np
 
     flat = {name: np.asarray(array).reshape(len(array), -1) for name, array in arrays.items()}
@@ -117,7 +117,7 @@ def write_csv(path: Path, arrays: Mapping[str, Any], predicted: Mapping[str, Seq
 
 @contextmanager
 def _replacing(path: Path) -> Iterator[Path]:
-    """A file that takes the place of ``path`` if the block succeeds."""
+    """Yields a temporary path that atomically replaces ``path`` if the block succeeds."""
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         yield fresh

@@ -1,4 +1,4 @@
-"""``dcnr gateway``: models for programs that speak OpenAI's API."""
+"""``dcnr gateway``: the HTTP server for the OpenAI-compatible API and the dashboard."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.cli.show.output import command, say, warn
 from dcnr.errors import Unavailable, UsageError
 
 KEYS = "api-keys"
-"""The file with API keys in the home of a gateway."""
+"""Name of the file with API keys in a gateway's home folder."""
 AllowOriginOption = Annotated[
     str,
     typer.Option(
@@ -53,16 +53,15 @@ def offers(address: str) -> str:
 
 
 def has_packages() -> bool:
-    """Whether a web server can run."""
+    """Whether the optional packages of the web server are installed."""
     import importlib.util
 
     return importlib.util.find_spec("uvicorn") is not None
 
 
 def open_keys(listen: str, file: Path | None) -> tuple[str, ...]:
-    """The API keys of a gateway at this address. A new one is printed. ``None`` = there are none.
-
-    Raises :class:`Unavailable` if the gateway's packages are missing, or if the file has no key."""
+    """Returns the API keys in ``file`` (none for ``None``), and prints the key if it had to be created. Raises :class:`Unavailable` if the
+    gateway's packages are missing, or if the file has no key."""
     if not has_packages():
         raise Unavailable("the gateway needs more packages: pip install 'dcnr[http]'")
     if file is None:
@@ -106,7 +105,7 @@ def gateway(
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,
 ) -> None:
-    """Serve a live page of the network, and its models to programs that speak OpenAI's API."""
+    """Serve the OpenAI-compatible API and the dashboard."""
     listen, origins = parse_listen(listen), parse_origins(allow_origin)
     if serve_precision not in ("fp16", "float32"):
         raise UsageError(f"--serve-precision {serve_precision}: expected fp16 or float32")

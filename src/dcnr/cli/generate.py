@@ -53,7 +53,7 @@ def generate(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Continue a text with a trained model: with the newest checkpoint of its newest session, or with a release."""
+    """Continue a text with a trained model. Uses a release, or the newest checkpoint of the model's newest session."""
     from dcnr.client.requests import check_prompt
     from dcnr.session.recipe import check_sampling_seed
 
@@ -76,7 +76,7 @@ def generate(
 
 
 def _weights_source(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:
-    """Whose weights are used: its id, and the same as JSON and in words."""
+    """Identifies the session or release whose weights are used: its id, fields for ``--json``, and a description."""
     from dcnr.session.release import ReleaseInfo
 
     if isinstance(info, ReleaseInfo):

@@ -1,5 +1,4 @@
-"""``dcnr model import-hf``: models of the Hugging Face Hub, or in its format, become releases. ``dcnr train`` and ``dcnr generate`` also
-offer that."""
+"""``dcnr model import-hf``: imports Hugging Face models as releases. ``train``, ``generate`` and ``chat`` use it to download a model."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import Unavailable, UnknownName, UsageError
 
 CONTEXT = 1024
-"""Longest row of a model that is downloaded to train it or to continue texts."""
+"""Maximum context length of a model that is downloaded for ``train`` or ``generate``."""
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -53,9 +52,9 @@ def import_hf(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Make a release of a published model: its weights, tokenizer and chat template.
+    """Import a Hugging Face model as a release. This includes its weights, tokenizer and chat template.
 
-    Before a download, it shows the size, the licence, and whether the model fits the connected PNodes.
+    Before a download, it shows the size, the license, and whether the model fits the connected PNodes.
     """
     from dcnr.huggingface.hub import find, located
     from dcnr.session.release import check_release_name
@@ -75,8 +74,8 @@ def import_hf(
 
 
 def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:
-    """The name by which the network knows a model, a session or a release. If it knows none, and ``target`` can be a model on the hub, that
-    becomes a release, after a question unless ``yes``. Then ``context_most`` is the most tokens in a row."""
+    """Resolves ``target`` to the name of a model, session or release on the network. An unknown name of a Hugging Face model is imported
+    first, after a confirmation unless ``yes``, with a context length of at most ``context_most``."""
     from dcnr.huggingface.hub import find, hub_name
 
     name, revision = hub_name(target)
@@ -119,7 +118,7 @@ def from_hub(
     context_most: int = CONTEXT,
     yes: bool = False,
 ) -> ReleaseInfo:
-    """Download a model, after a question unless ``yes``, and make a release of it. One that exists already is returned."""
+    """Downloads a model, after a confirmation unless ``yes``, and imports it as a release. Returns the existing release if there is one."""
     from dcnr.huggingface import hub, read_definition, read_pretrained
 
     name = name or found.name
@@ -171,7 +170,7 @@ def _remark(pretrained: Folder) -> None:
 
 
 def _ask(question: str, yes: bool) -> None:
-    """Raises :class:`UsageError` if nobody can answer, and ends the command after a no."""
+    """Asks for confirmation unless ``yes``, and exits if it is declined. Raises :class:`UsageError` without a terminal."""
     if yes:
         return
     if not sys.stdin.isatty():
@@ -184,7 +183,7 @@ def _ask(question: str, yes: bool) -> None:
 
 
 def _facts(found: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
-    """What a user wants to know before a download of ``left`` bytes."""
+    """Returns the summary of a model that is shown before downloading its remaining ``left`` bytes."""
     from dcnr.model.analysis import analyse
 
     parameters = sum(p.elements for info in analyse(definition).vnodes.values() for p in info.parameters)
@@ -200,7 +199,7 @@ def _facts(found: OnHub, left: int, definition: Definition, nodes: Iterable[Node
 
 
 def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
-    """Whether the PNodes can generate text with a model, and train it as ``dcnr train`` does by default."""
+    """Describes whether the PNodes have the memory to serve a model, and to train it with the defaults of ``dcnr train``."""
     from dcnr.model.analysis import analyse
     from dcnr.model.inference_memory import memory as serving_memory
     from dcnr.model.rewrite import SERVING, TRAINING, rewritten

@@ -18,7 +18,7 @@ app = typer.Typer(help="Your key, by which a community knows you.", no_args_is_h
 
 
 def open_identity(file: Path | None = None) -> PrivateKey:
-    """This person's key, or that in another file. It is made at the first use. Raises :class:`Unavailable`, ``OSError``."""
+    """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``."""
     from dcnr.roles.process import client_key
     from dcnr.runtime.keys import open_key
 

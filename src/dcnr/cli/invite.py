@@ -47,7 +47,7 @@ def invite(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Print an invite, by which others join the community with `dcnr join`. Also prints it as a QR code on a terminal."""
+    """Print an invite for `dcnr join`, or manage invites. On a terminal, the invite is also shown as a QR code."""
     if context.invoked_subcommand is not None:
         return
     given = tuple(parse_listen(part.strip(), "--address") for part in address.split(",")) if address else ()
@@ -88,7 +88,7 @@ def _invite_of(created: InviteCreated, given: tuple[str, ...]) -> Invite:
 @app.command("list")
 @command
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List the invites, with their ids, and how many machines have joined by them."""
+    """List the invites and how many machines have joined with each."""
     with open_client(network) as net:
         known = net.invites()
     invites = sorted(known.invites, key=lambda one: (_state(one, known.unix_s) != "", one.until_unix_s, one.invite))
@@ -130,7 +130,7 @@ def show(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """List the machines that have joined by an invite."""
+    """List the machines that have joined with an invite."""
     from dcnr.cli.nodes import node_state
     from dcnr.membership.names import name_of
 
@@ -151,7 +151,7 @@ def show(
 
 
 def _state(one: InviteInfo, now_unix_s: float) -> str:
-    """Why nobody can join by an invite; '' = it is valid."""
+    """Returns the reason why an invite can no longer be used, or '' if it is valid."""
     if one.revoked:
         return "no: revoked"
     if one.until_unix_s < now_unix_s:
@@ -166,7 +166,7 @@ def revoke(
     members: Annotated[bool, typer.Option("--members", help="Also exclude the machines that joined by it.")] = False,
     network: NetworkOption = None,
 ) -> None:
-    """End an invite: nobody joins by it any more."""
+    """Revoke an invite, so that nobody else can join with it."""
     if is_invite(invite):
         join_key = parse_invite(invite).join_key
         if not join_key:

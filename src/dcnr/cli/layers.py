@@ -1,11 +1,10 @@
-"""Where options come from: a flag beats a variable, a variable the file of ``--config``, the file the default.
+"""Configuration layers: a flag overrides an environment variable, which overrides the ``--config`` file, which overrides the default.
 
-The parser of the command line does the layering; here are what it lacks: the file itself, and complaints about names that
-nobody knows.
+Typer does the layering. This module adds what it lacks: reading the file, and reporting unknown keys and variables.
 
-The file is TOML. A table is named as its command is (``[train]``, ``[model.template]``), a key as its option without
-the dashes; a key above all tables is for every command that has the option. Values are read as if they were typed, lists
-as if they were typed with commas. A variable is ``DCNR_`` with the words of command and option: ``DCNR_TRAIN_BATCH_SIZE``.
+The file is TOML. A table is named as its command is (``[train]``, ``[model.template]``), a key as its option without the dashes; a key
+above all tables is for every command that has the option. Values are read as if they were typed, lists as if they were typed with commas. A
+variable is ``DCNR_`` with the words of command and option: ``DCNR_TRAIN_BATCH_SIZE``.
 """
 
 from __future__ import annotations
@@ -28,18 +27,18 @@ PREFIX = "DCNR"
 OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_TORCH")
 """Variables that are no options: processes pass the first three to those that they start, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
-"""Groups of commands with the names that they had at first, which still work: as commands, in files and in variables."""
+"""Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
 """Options of ``dcnr`` itself that may also stand behind the command, where people look for them."""
 
 Command = Any
-"""The parser's command, group or option: its types belong to a package that is not ours to import."""
+"""Type of Typer's commands, groups and parameters, whose classes are private to Typer."""
 PAGES = {"up": "127.0.0.1:8000", "join": "127.0.0.1:8001"}
-"""Commands with ``--http``."""
+"""Default dashboard address of each command that has ``--http``."""
 
 
 class Root(TyperGroup):
-    """The top of the command tree."""
+    """Root of the command tree: accepts global options anywhere on the line, and improves the parser's error messages."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -50,8 +49,8 @@ class Root(TyperGroup):
         return super().parse_args(ctx, _with_address(_hoisted(args)))
 
     def invoke(self, ctx: Any) -> Any:
-        """Suggest our option if an unknown one has another tool's name, quotes if the shell has replaced a pattern by files, and no
-        destructive command."""
+        """Runs the command. On a usage error, suggests the option that another tool's name stands for, or quotes if the shell has expanded
+        a pattern. Never suggests a destructive command."""
         try:
             return super().invoke(ctx)
         except typer.TyperException as error:
@@ -68,7 +67,7 @@ class Root(TyperGroup):
 
 
 def _with_address(arguments: list[str]) -> list[str]:
-    """``--http`` alone means the usual address of the command's page."""
+    """Gives ``--http`` without a value the command's default dashboard address."""
     address = next((PAGES[word] for word in arguments if word in PAGES), None)
     return [
         f"{word}={address}" if address and word == "--http" and following.startswith("-") else word
@@ -77,7 +76,7 @@ def _with_address(arguments: list[str]) -> list[str]:
 
 
 def _hoisted(arguments: list[str]) -> list[str]:
-    """The options of :data:`ANYWHERE` first."""
+    """Moves the global options (:data:`ANYWHERE`) to the front of the arguments."""
     first: list[str] = []
     rest: list[str] = []
     words = iter(arguments)
@@ -98,7 +97,7 @@ def _hoisted(arguments: list[str]) -> list[str]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Option:
-    """An option of a command: one of ``keys`` in the file, ``variables`` in the environment, the command's own first."""
+    """An option of the command at ``path``, with its config file ``keys`` and environment ``variables`` (the command's own first)."""
 
     path: tuple[str, ...]
     keys: tuple[str, ...]
@@ -125,7 +124,7 @@ def options(root: Command) -> Iterator[Option]:
 
 
 def also(path: tuple[str, ...]) -> tuple[str, ...]:
-    """The same command by its other name in :data:`FIRST_NAMES`, or itself."""
+    """Returns the path of the same command under its alias in :data:`FIRST_NAMES`, or ``path`` if it has none."""
     names = FIRST_NAMES | {first: name for name, first in FIRST_NAMES.items()}
     return (*(names.get(word, word) for word in path[:1]), *path[1:])
 
@@ -135,7 +134,7 @@ def _key(flag: str) -> str:
 
 
 class Contexts:
-    """The parser's context of each command, made without parsing anything: conversions ask for one."""
+    """Cache of a parser context for each command, created without parsing. Typer needs one to convert an option's value."""
 
     def __init__(self, top: Any) -> None:
         self.options = tuple(options(top.command))
@@ -155,18 +154,18 @@ class Contexts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileLayer:
-    """The file's values, as the parser wants them: nested by command, then by parameter."""
+    """Values of the ``--config`` file, in the form of Typer's ``default_map``: nested by command, then by parameter."""
 
     path: Path
     defaults: dict[str, Any] = field(default_factory=dict)
     lines: dict[tuple[str, ...], int] = field(default_factory=dict)
-    """(command, ..., key) to the line; what shares a line with others is not there."""
+    """Line number in the file by (command, ..., key). Keys that do not begin a line are missing."""
     taken: dict[tuple[str, ...], str] = field(default_factory=dict)
-    """(command, ..., parameter) to the key that sets it, because commands and options may have two names."""
+    """Key that has set each (command, ..., parameter), to detect duplicates: commands and options may have two names."""
 
 
 def read(path: Path, contexts: Contexts) -> FileLayer:
-    """Raises :class:`ConfigError` naming the file and the key, for every key that nobody knows and every wrong value."""
+    """Reads a config file. Raises :class:`ConfigError` with the file and key of every unknown key and invalid value."""
     import tomllib
 
     from dcnr.model.file_encoding import decoded, undecodable
@@ -185,7 +184,7 @@ def read(path: Path, contexts: Contexts) -> FileLayer:
         if any(f"(at line {one.line}," in str(error) for one in invisibles):
             raise ConfigError("\n".join(one.message(path) for one in invisibles)) from error
         raise ConfigError(f"config file {path} cannot be read: {error}") from error
-    # Whatever name a table has, its values are for both.
+    # A command and its alias share one table.
     shared: dict[str, Any] = {name: {} for name in FIRST_NAMES}
     shared |= {first: shared[name] for name, first in FIRST_NAMES.items()}
     layer = FileLayer(path=path, defaults=shared, lines=_lines(text))
@@ -199,7 +198,7 @@ def read(path: Path, contexts: Contexts) -> FileLayer:
 def _fill(
     layer: FileLayer, contexts: Contexts, problems: list[str], table: Mapping[str, Any], path: tuple[str, ...]
 ) -> None:
-    """Take a table and the tables in it. ``path`` is its command."""
+    """Validates the TOML table of the command ``path``, and its subtables, and adds their values to ``layer``."""
     known = contexts.options
     groups = {option.path[: len(path) + 1] for option in known if len(option.path) > len(path)}
     below = sorted(option[-1] for option in groups if option[:-1] == path)
@@ -245,14 +244,14 @@ def _fill(
 
 
 def _texts(option: Option, value: Any) -> str | list[str]:
-    """As they would be typed: several, if the option can be repeated."""
+    """Converts a TOML value to command-line text: a list of texts if the option can be repeated."""
     if not getattr(option.parameter, "multiple", False):
         return _text(value)
     return [_text(item) for item in value] if isinstance(value, list) else [_text(value)]
 
 
 def _text(value: Any) -> str:
-    """As it would be typed. Raises :class:`ConfigError` for what cannot be."""
+    """Converts a TOML value to command-line text. Raises :class:`ConfigError` for a table."""
     if isinstance(value, list):
         return ",".join(_text(item) for item in value)
     if isinstance(value, dict):
@@ -261,7 +260,7 @@ def _text(value: Any) -> str:
 
 
 def _lines(text: str) -> dict[tuple[str, ...], int]:
-    """Lines of keys that begin one, by table: enough for the form that people write."""
+    """Returns the line number of each table header and of each key that begins a line, which covers hand-written TOML."""
     found: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), 1):
@@ -274,7 +273,7 @@ def _lines(text: str) -> dict[tuple[str, ...], int]:
 
 
 def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
-    # Only who mistyped pays for loading this.
+    # Imported here, so that only a typo pays for loading it.
     from dcnr.model.types import nearest
 
     return nearest(name, list(known), otherwise)
@@ -284,10 +283,8 @@ def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
 
 
 def unknown_variables(root: Command, environment: Mapping[str, str]) -> list[str]:
-    """A complaint for every ``DCNR_`` variable that is no option's.
-
-    They are warned of, not refused: a file is ours alone, but an environment is shared with scripts and other versions.
-    """
+    """Returns a warning for every ``DCNR_`` variable that belongs to no option. These are not errors, because, unlike a config file, the
+    environment is shared with scripts and other versions."""
     ours = [name for name in environment if name.startswith(f"{PREFIX}_")]
     if not ours:
         return []
@@ -303,7 +300,7 @@ def unknown_variables(root: Command, environment: Mapping[str, str]) -> list[str
 
 
 def apply(context: typer.Context, path: Path | None) -> None:
-    """What the top command does before any other runs."""
+    """Installs the environment variables and the config file at ``path`` as sources of option values, before any command runs."""
     root: Command = context.command
     for complaint in unknown_variables(root, os.environ):
         warn(f"warning: {complaint}")
@@ -318,7 +315,7 @@ def apply(context: typer.Context, path: Path | None) -> None:
 
 
 def of_root(context: Any, name: str) -> Any:
-    """The value of an option of ``dcnr`` itself: the parser read those before there was a file."""
+    """Returns the value of a global option, including the config file, which Typer had not yet read when it parsed the option."""
     (parameter,) = (parameter for parameter in context.command.params if parameter.name == name)
     given = context.lookup_default(name)
     if given is None or context.get_parameter_source(name).name != "DEFAULT":

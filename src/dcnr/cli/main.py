@@ -157,7 +157,7 @@ app.add_typer(model.app, name=layers.FIRST_NAMES["model"], hidden=True)
 
 @cache
 def parser() -> Command:
-    """Of all commands. To make it takes most of the time of a short command."""
+    """Returns the parser of all commands. It is cached, because building it takes most of the time of a short command."""
     return typer.main.get_command(app)
 
 
@@ -179,8 +179,7 @@ def main() -> None:
 
 
 def _end_at_once() -> NoReturn:
-    """End after Ctrl-C, without what Python does at its end beside threads that still compute: on a busy machine, that can
-    take seconds."""
+    """Exits after Ctrl-C without finalizing the interpreter, which can take seconds on a busy machine while threads still compute."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C would leave temporary folders.
     atexit._run_exitfuncs()  # Deletes them.
     for stream in (sys.stdout, sys.stderr):

@@ -1,4 +1,4 @@
-"""``dcnr model``: model files, registered models and releases. ``dcnr network`` is its first name."""
+"""``dcnr model``: model files, registered models and releases. ``dcnr network`` is an alias, its original name."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def template(
     ] = 1,
     cost: Annotated[str, typer.Option(help="Cost function: mse or ce_logits (mlp).")] = "mse",
 ) -> None:
-    """Print a model file."""
+    """Print a model file for a GPT, Llama or MLP, to edit or train."""
     from dcnr.model import templates
     from dcnr.model.io.yaml_file import dump_network
 
@@ -105,7 +105,7 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
         return
 
     def name(network: str, generated: str) -> str:
-        """Several imports, such as a base model and its instruction-tuned version, can have one model."""
+        """Returns a model's display name. Several imports, such as a base model and its instruction-tuned version, can share a model."""
         imported = (one.model_name for one in releases if one.release.network == network and one.model_name)
         return ", ".join(dict.fromkeys(imported)) or generated
 
@@ -125,7 +125,7 @@ def show(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show a model with the types and sizes of its VNodes, or a release with its licence and where it comes from."""
+    """Show a model's VNodes, or a release's license and origin."""
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import canonical_json
 
@@ -189,7 +189,7 @@ def analyze(
     json: JsonOption = False,
     **options: Any,
 ) -> None:
-    """Show the size and cost of a model file, offline.
+    """Show the size and compute cost of a model file, offline.
 
     Prints shapes, parameters, FLOPs and memory of each VNode, and the bytes per edge.
     """
@@ -224,7 +224,7 @@ def types(
     markdown: Annotated[bool, typer.Option("--markdown", help="Print the reference of all types as Markdown.")] = False,
     json: JsonOption = False,
 ) -> None:
-    """Show the node types: keys, slots, parameters and examples."""
+    """Show the node types that a model file can use. With TYPE: its keys, slots, parameters and an example."""
     from dcnr.model.reference import as_data, as_markdown, common_data
     from dcnr.model.types import CATALOGUE, COMMON_KEYS, find_type
 

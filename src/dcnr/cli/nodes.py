@@ -43,11 +43,11 @@ def nodes(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """List the PNodes with their states. --verbose adds their addresses and resources.
+    """List the PNodes with their states, or drain or block one. --verbose adds their addresses and resources.
 
-    States: green (answers), yellow (silent for a moment), gone (lost or ended), leaving (hands over its VNodes), paused (by its
-    volunteer), quarantined (gets no work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`). In a community, also
-    says whether an operator certifies them (`dcnr trust`).
+    States: green (responds), yellow (silent for a moment), gone (lost or ended), leaving (hands over its VNodes), paused (by its
+    volunteer), quarantined (gets no work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke
+    --members`). In a community, also shows whether they are trusted (`dcnr trust`).
     """
     if context.invoked_subcommand is not None:
         return
@@ -164,7 +164,7 @@ def nodes(
 
 
 def group_of(info: NodeInfo) -> str:
-    """The group that a PNode leads, in words; '' = it has no members."""
+    """Describes the group of machines that a PNode leads; '' if it leads none."""
     offered = info.capabilities
     if not offered.member_bytes:
         return ""
@@ -175,7 +175,7 @@ def group_of(info: NodeInfo) -> str:
 
 
 def upload_speed(info: NodeInfo) -> str:
-    """The speed of a PNode's line with which placement counts; '' = that of a local one."""
+    """Describes the uplink bandwidth that placement assumes for a PNode, and its source; '' for a local connection."""
     sources = {"limited": "the limit of its volunteer", "assumed": "assumed from other PNodes"}
     source = sources.get(info.upload_source, info.upload_source)
     return f"{size(round(info.upload_bytes_per_s))}/s ({source})" if source else ""
@@ -242,7 +242,7 @@ def block(
 
 
 def _drained(before: NodeInfo | None, name: str, *, undo: bool) -> str:
-    """The message after a change. ``before`` is the PNode's state before it."""
+    """Returns the message of ``dcnr nodes drain``, given the PNode's state ``before`` the command."""
     leaving, held = (before.leaving, len(before.vnodes)) if before is not None else (False, 0)
     if undo:
         return f"PNode {name} is available again" if leaving else f"PNode {name} was not drained: it is available"

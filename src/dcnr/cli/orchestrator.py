@@ -42,7 +42,8 @@ def orchestrator(
     upnp: UpnpOption = False,
     data_from: TablesFromOption = "",
 ) -> None:
-    """Run an orchestrator with its data service. If it fails, another one on the same store takes over its sessions.
+    """Run an orchestrator, which assigns work to PNodes. It includes the data service. If it fails, another one on the same store takes
+    over its sessions.
 
     At an address that other machines reach, it serves a community: `dcnr invite` prints how others join it.
     """
@@ -67,7 +68,7 @@ def orchestrator(
 
 
 def read_charters(path: Path | None) -> tuple[bytes, ...]:
-    """The content of a charter file. Raises :class:`~dcnr.errors.ProtocolError`, ``OSError``."""
+    """Reads the signed versions in a charter file. Raises :class:`~dcnr.errors.ProtocolError`, ``OSError``."""
     if path is None:
         return ()
     from dcnr.system.charter_files import from_file
@@ -76,7 +77,7 @@ def read_charters(path: Path | None) -> tuple[bytes, ...]:
 
 
 def parse_commands(text: str) -> str:
-    """Raises :class:`UsageError` for an address that other machines reach."""
+    """Parses ``--commands``. Raises :class:`UsageError` unless it is a loopback address."""
     address = parse_listen(text, "--commands")
     if not address.startswith(("127.", "[::1]:")):
         raise UsageError(f"--commands {text}: expected a loopback address, such as 127.0.0.1:50050")

@@ -1,4 +1,4 @@
-"""What other tools call our options, for the message about an unknown one. Similar spellings are found without it."""
+"""Suggestions in usage errors: other tools' names for DCNR's options. Typer itself suggests similar spellings."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ OTHER_NAMES = {
 }
 
 DESTRUCTIVE = frozenset({"block", "chaos", "delete", "drain", "gc", "leave", "revoke", "stop"})
-"""Commands that end or remove something. Whoever has mistyped another one must not get to them."""
+"""Commands that stop or remove something, and so are never suggested for a typo."""
 _SUGGESTION = ". Did you mean "
-"""Before the parser's suggestions."""
+"""Text that precedes the suggestions in Typer's message about an unknown command."""
 
 
 def known_as(name: str, options: Collection[str]) -> list[str]:
-    """Those among a command's ``options`` that other tools call ``name``, with dashes or underscores."""
+    """Returns those of a command's ``options`` that other tools call ``name``, with dashes or underscores."""
     dashed = f"--{name.removeprefix('--').replace('_', '-')}"
     return [ours for ours, others in OTHER_NAMES.items() if dashed in others and ours in options]
 

@@ -1,4 +1,4 @@
-"""Values of arguments and options, read and checked. All functions raise :class:`~dcnr.errors.UsageError`."""
+"""Parsers and validators of command-line values. All functions raise :class:`~dcnr.errors.UsageError`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
 def parse_size(text: str, what: str = "a size") -> int:
-    """``2GiB``, ``512M``, ``1000000``: bytes, units binary. Raises :class:`UsageError`."""
+    """Parses a size such as ``2GiB``, ``512M`` or ``1000000`` into bytes. Units are binary."""
     found = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([kmgt]?)i?b?\s*", text.lower())
     if found is None:
         raise UsageError(f"{what} is a number with an optional unit K, M, G or T, found {text!r}")
@@ -34,7 +34,7 @@ def parse_size(text: str, what: str = "a size") -> int:
 
 
 def parse_memory(text: str | None) -> int | None:
-    """The value of ``--memory``. Raises :class:`UsageError`."""
+    """Parses ``--memory`` into bytes; ``None`` if the option was not given."""
     size = None if text is None else parse_size(text, "--memory")
     if size == 0:
         raise UsageError(f"--memory {text}: a PNode without memory cannot host anything")
@@ -59,7 +59,7 @@ def parse_ports(text: str, option: str) -> range:
 
 
 def typed_invite(text: str) -> Invite:
-    """An invite from the command line, where its key is removed. Raises :class:`UsageError`."""
+    """Parses an invite, and hides its secret key from the process list."""
     invite = parse_invite(text)
     if invite.join_key:
         _hide(text.partition("#")[2])
@@ -67,7 +67,7 @@ def typed_invite(text: str) -> Invite:
 
 
 def parse_group(code: str, lead: str | None) -> tuple[str, str]:
-    """The secret and the leader's address in ``--group``. The secret is removed from the command line. Raises :class:`UsageError`."""
+    """Parses ``--group`` into the secret and the leader's address, and hides the secret from the process list."""
     if lead:
         raise UsageError("a machine leads a group (--lead) or is a member of one (--group), not both")
     secret, _, address = code.partition("@")
@@ -78,7 +78,7 @@ def parse_group(code: str, lead: str | None) -> tuple[str, str]:
 
 
 def _hide(secret: str) -> None:
-    """Remove a part of the command line, which everybody on the machine can read."""
+    """Removes ``secret`` from this process's command line, which every user of the machine can read."""
     with suppress(ImportError):  # Only Linux has it.
         from setproctitle import getproctitle, setproctitle
 
@@ -86,11 +86,8 @@ def _hide(secret: str) -> None:
 
 
 def parse_proxy(text: str) -> str:
-    """Check ``http://[NAME[:PASSWORD]@]HOST:PORT`` or an empty text: gRPC would silently ignore a URL that it cannot parse. Name and
-    password are removed from the command line.
-
-    Raises :class:`UsageError`.
-    """
+    """Checks that ``text`` is empty or ``http://[NAME[:PASSWORD]@]HOST:PORT``: gRPC would silently ignore a URL that it cannot parse. Hides
+    name and password from the process list."""
     if text and not re.fullmatch(r"http://([^@/?#\s]+@)?[^@/?#\s]+:\d+/?", text):
         raise UsageError(
             f"--http-proxy takes http://HOST:PORT, found {text!r}. A name and password before it have %23 for # and %40 for @"
@@ -102,9 +99,7 @@ def parse_proxy(text: str) -> str:
 
 
 def parse_columns(given: Iterable[str]) -> dict[str, str | list[str]]:
-    """Read the values of ``--column``. Columns without a name before them belong to the same one as those before them.
-
-    Raises :class:`UsageError`."""
+    """Parses the values of ``--column NAME=COLUMN,...``. A column without ``NAME=`` is added to the preceding name."""
     found: dict[str, list[str]] = {}
     for text in given:
         last = ""
@@ -144,10 +139,7 @@ def read_network(file: Path) -> Network:
 
 
 def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
-    """Make the optimizer from the options. What is ``None`` has the default of the Python function.
-
-    Raises :class:`UsageError` for an option that would have no effect.
-    """
+    """Builds the optimizer from its options; ``None`` means the Python API's default. Refuses an option that would have no effect."""
     from dcnr.session.recipe import OPTIMIZERS, Optimizer
 
     if kind not in OPTIMIZERS:

@@ -1,4 +1,4 @@
-"""``dcnr plan``: where the VNodes of a model would be placed."""
+"""``dcnr plan``: predicts the placement and step time of a model, and whether data-parallel training would be faster."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at
 PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link")
 USABLE = ("green", "yellow")
 DELAY_GAIN = 1.25
-"""A smaller gain in speed is not worth the higher loss of a delay."""
+"""Minimum speedup for which ``--delay 1`` is suggested; a smaller one is not worth the higher loss."""
 GRADIENT_BITS = 8
-"""Gradient bits with which PNodes are compared that compute microbatches side by side."""
+"""Bits per quantized gradient that the forecast of data-parallel training assumes."""
 SMALL_S = 5e-3
-"""A PNode that computes for less than this in a microbatch takes longer than predicted. The processor time of messages is not counted, which is
-1.3 ms at each end of a frame (measured), and each microbatch has at least two."""
+"""Stage time per microbatch below which the prediction is too optimistic. It omits the processor time of messages: 1.3 ms at each end of a
+frame (measured), and each microbatch has at least two."""
 
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
@@ -88,7 +88,7 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             peer=PeerId(name),
             # The number of threads changes the order of sums, and thereby the bits.
             numeric_class=str(entry.get("numeric_class", f"{threads} thr")),
-            # Whoever computes microbatches side by side has one thread for each.
+            # A data-parallel contributor computes each microbatch with one thread.
             contributing_class=str(entry.get("numeric_class", "1 thr")),
             gflops=float(gflops),
             memory_bytes=parse_size(str(entry["memory"])),
@@ -110,7 +110,7 @@ def as_candidate(info: NodeInfo) -> Candidate:
 
 
 def placement_problem(written: Network, run: Network, recipe: Recipe, candidates: Iterable[Candidate]) -> Problem:
-    """``written``: what ``run`` was made of; a PNode reads it."""
+    """Builds the placement problem for training ``run``, the rewritten form of the model ``written``, which PNodes also have to read."""
     from dcnr.config import LIMITS
     from dcnr.model.compatibility import recorded, required
     from dcnr.orchestrator.placement.problem import training_problem
@@ -143,9 +143,9 @@ def plan(
     json: JsonOption = False,
     **options: Any,
 ) -> None:
-    """Show on which PNodes a model would be placed.
+    """Predict a model's placement on PNodes and its step time.
 
-    Also shows how long a step would take, and how many bytes it would send between PNodes.
+    Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster.
     """
     from dcnr.membership.names import Names
     from dcnr.model.analysis import analyse
@@ -232,7 +232,7 @@ def plan(
 def forecast(
     network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, Stage]
 ) -> dict[str, Any]:
-    """The predictions for a placement. A stage time is that of one PNode, links included; placement minimises these."""
+    """Predicts step time, throughput, bubble and traffic of a pipeline placement. Stage times include transfers; placement minimizes them."""
     from dcnr.model.memory import edge_bytes
     from dcnr.model.statistics import tokens_per_row
 
@@ -272,8 +272,7 @@ def forecast(
 
 
 def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
-    """What PNodes would do that compute microbatches side by side. ``None``: none has room for the whole model. ``alone_s``: time of a
-    microbatch with the placement."""
+    """Predicts data-parallel training; ``None`` if no PNode has room for the whole model. ``alone_s``: the pipeline's time per microbatch."""
     from dcnr.orchestrator.placement.data_parallel import shared
 
     if problem.twins or (sharing := shared(problem, GRADIENT_BITS)) is None:
@@ -291,7 +290,7 @@ def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) ->
 
 
 def _advice(many: Mapping[str, Any] | None, found: Mapping[str, Any], recipe: Recipe) -> str:
-    """Whether it is worthwhile to compute microbatches side by side."""
+    """Returns advice on whether data-parallel training would be faster than the pipeline."""
     if many is None:
         return "impossible: no trusted PNode has room for the whole model. Near machines can hold it as a group (dcnr join --lead)"
     count, best = many["faster_from_microbatches"], len(many["microbatches"])
@@ -311,7 +310,7 @@ def _advice(many: Mapping[str, Any] | None, found: Mapping[str, Any], recipe: Re
 
 
 def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:
-    """Format VNodes as ``3: embedder, head to loss``: neighbours in the network's order become one span."""
+    """Formats VNodes as ``3: embedder, head to loss``: neighbors in the model's order become one span."""
     spans: list[list[VNodeId]] = []
     for vnode in vnodes:
         if spans and order[spans[-1][-1]] + 1 == order[vnode]:
@@ -323,7 +322,7 @@ def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:
 
 
 def unfit_reason(info: NodeInfo) -> str:
-    """Why nothing new is placed on a PNode, whatever the session; '' = it may get something."""
+    """Returns the reason why no session can place anything new on a PNode, or '' if it is usable."""
     if info.quarantine:
         return f"it is quarantined for {duration(info.quarantine_s)}: {info.quarantine}"
     if info.excluded:

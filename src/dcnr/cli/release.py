@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def release_facts(info: ReleaseInfo) -> dict[str, Any]:
-    """A release as JSON."""
+    """Returns the fields of a release for ``--json``."""
     release = info.release
     return {
         "release": info.id,
@@ -83,7 +83,7 @@ def print_releases(releases: Iterable[ReleaseInfo]) -> None:
 
 
 def warn_of_old_import(net: Client, release: Release) -> None:
-    """Say if importing the release again could correct its chat prompts."""
+    """Warns if importing the release again could correct its chat prompts."""
     from dcnr.data.text import load_tokenizer
     from dcnr.inference.special_tokens import import_advice
     from dcnr.session.release import TOKENIZER_CONFIG
@@ -133,7 +133,7 @@ def promote(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Make a release of a session's weights. It becomes the current one of its model.
+    """Make a release from a session's weights. A release is a named model with weights; this one becomes the current one of its model.
 
     Uses the newest checkpoint, also of a running session. The weights are copied, so the session can be deleted later.
     """
@@ -157,7 +157,7 @@ def rollback(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Return to the release that was the current one of a model before, or else to the one from which the current one was trained."""
+    """Make a model's previous release current again. If there is none, return to the release from which the current one was trained."""
     with open_client(network) as net:
         found = net.roll_back(model, force=force)
     if json:

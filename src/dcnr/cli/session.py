@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 app = typer.Typer(help="List, compare, control, verify and delete training runs.", no_args_is_help=True)
 
 DETAILS = ("committed step", "epoch", "owner", "owner addresses", "log entries")
-"""Of a session, which people only need for the report of a problem."""
+"""Fields of ``dcnr session show`` that are printed only with ``--verbose``."""
 SessionArgument = Annotated[
     str, typer.Argument(metavar="ID", help="A session's id, its first characters (at least 4), or its name.")
 ]
@@ -83,7 +83,7 @@ def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> No
 
 
 def _shown_loss(loss: float | None) -> str:
-    """``None``: nothing was computed, or the session's owner does not answer."""
+    """Formats a loss. It is ``None`` if no step was computed, or if the session's owner does not respond."""
     return "-" if loss is None else f"{loss:.4f}"
 
 
@@ -194,7 +194,7 @@ def stop(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
 @app.command("suspend")
 @command
 def suspend(session: SessionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Store the state after the next step, then end the session. `resume` continues from there."""
+    """Checkpoint after the next step, then end the session. `resume` continues from there."""
     _control(session, lambda run: run.suspend(), network, json)
 
 
@@ -234,7 +234,7 @@ def resume(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Continue a session from its newest checkpoint, a finished one with more steps."""
+    """Continue a session from its newest checkpoint. A finished one needs more --steps."""
     _control(session, lambda run: run.resume(steps=steps, lr=lr), network, json)
 
 
@@ -251,7 +251,7 @@ def delete(session: SessionArgument, network: NetworkOption = None, json: JsonOp
 
 
 def _control(session: str, action: Callable[[Run], str], network: str | None, json: bool) -> None:
-    """``action`` returns the new state."""
+    """Applies ``action`` to a session and prints the new state that it returns."""
     with open_client(network) as net:
         run = net.session(session)
         state = action(run)
@@ -278,8 +278,7 @@ def validate(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Compute the loss on all held-out rows of the dataset. Uses the newest checkpoint, and also prints the perplexity and the
-    accuracy."""
+    """Compute the loss on the whole validation split. Uses the newest checkpoint, and also prints the perplexity and the accuracy."""
     from dcnr.client.validation import evaluated_rows, scores
 
     with open_client(network) as net:
@@ -300,7 +299,7 @@ def check_range(first: int, last: int | None) -> None:
 
 
 def begun_before(base_step: int, first: int) -> str:
-    """Why the recomputed range starts earlier than requested; '' if it does not."""
+    """Returns the reason why the recomputed range starts earlier than requested, or '' if it does not."""
     if base_step + 1 >= first:
         return ""
     if base_step == 0:
@@ -389,7 +388,7 @@ def compare(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show which settings of sessions differ, and their losses as curves."""
+    """Show how sessions' settings differ, and plot their losses."""
     if not 2 <= len(sessions) <= len(MARKS):
         raise UsageError(f"expected from 2 to {len(MARKS)} sessions, found {len(sessions)}")
     with open_client(network) as net:
@@ -468,7 +467,7 @@ def _init_from(source: InitialCheckpoint | None, release_name: str) -> str | Non
 
 
 def added_rates(extensions: Iterable[tuple[int, float]]) -> str:
-    """The learning rates of added steps, for people."""
+    """Formats the learning rates of the steps by which a session was extended."""
     return ", ".join(f"{rate:g} after step {step}" for step, rate in extensions)
 
 

@@ -1,4 +1,4 @@
-"""``dcnr status``: the orchestrator that answers, and why sessions wait."""
+"""``dcnr status``: the state of the orchestrator, and why sessions wait."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dcnr.errors import Unavailable
 
 @command
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Show the orchestrator that answers, and why sessions wait.
+    """Show the orchestrator's state, and why sessions wait.
 
     Also shows the addresses of the other orchestrators on its store.
     """

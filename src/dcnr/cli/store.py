@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 app = typer.Typer(help="Check, repair and compare stores.", no_args_is_help=True, rich_markup_mode=None)
 
 _QUIET_S = 10.0
-"""PNodes are waited for until nothing has arrived for so long."""
+"""Time without a newly arrived state after which ``--repair`` stops waiting for PNodes."""
 
 
 @app.command("check")
@@ -37,7 +37,7 @@ def check(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Read all of a store, and list its missing and damaged objects. It may be in use. Exits with 1 if any are left."""
+    """Read a whole store, and list its missing and damaged objects. The store may be in use. Exits with 1 if any are left."""
     import asyncio
 
     url = store or _default_store(network)
@@ -72,14 +72,14 @@ def _default_store(network: str | None) -> str:
 
 
 async def _open(url: str) -> Store:
-    """A store that exists."""
+    """Opens an existing store; never creates one."""
     from dcnr.store.opening import open_other
 
     return await open_other(os.environ, url, False)
 
 
 async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Finding], set[str]]:
-    """What was found, and the keys of what is not repaired."""
+    """Checks a store and optionally repairs it. Returns all findings, and the keys of the objects that remain missing or damaged."""
     from dcnr.store.mirror import checking
 
     store = await _open(url)
@@ -111,7 +111,7 @@ async def _partner(store: Store) -> Store | None:
 
 
 async def _recall(store: Store, keys: set[str], network: str | None) -> set[str]:
-    """Ask the PNodes for the states among these objects. Returns what has not arrived."""
+    """Asks the PNodes to upload the VNode states among ``keys`` again. Returns the keys that are still missing."""
     import asyncio
     import time
 
@@ -156,7 +156,7 @@ def compare(
     second: Annotated[str, typer.Argument(metavar="STORE", help="Its mirror, which may have been continued.")],
     json: JsonOption = False,
 ) -> None:
-    """List the sessions, datasets, releases, charters, members and exclusions in which two stores differ."""
+    """List the differences between two stores. Compares sessions, datasets, releases, charters, members and exclusions."""
     import asyncio
 
     from dcnr.store.mirror.comparing import differences

@@ -1,4 +1,4 @@
-"""``dcnr trust``: whom a community trusts, and the evidence against those who have computed wrong results."""
+"""``dcnr trust``: certify PNodes as trusted, and check the evidence of wrong results."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 app = typer.Typer(help="Whose PNodes a community trusts, and the evidence of wrong results.", no_args_is_help=True)
 
 DAYS = 30.0
-"""How long a certificate is valid if nothing else is said."""
+"""Default validity of an operator's certificate, in days."""
 DAYS_MOST = 36500.0
 _DAY_S = 86400.0
 _PREFIX_LEAST = 4
-"""Shorter beginnings of ids are probably typing errors."""
+"""Minimum length of an id prefix; shorter ones are probably typos."""
 
 WRONG, NOT_WRONG, NOT_COMPARED = "wrong", "not wrong", "not compared"
 """Results of checking evidence."""
@@ -45,7 +45,7 @@ SubjectArgument = Annotated[
 
 
 class Operator:
-    """This person as an operator of the community. Raises :class:`Refused` for somebody else."""
+    """The user in the role of a community's operator, who signs certificates. Raises :class:`Refused` if the charter does not name them."""
 
     def __init__(self, net: Client) -> None:
         from dcnr.system.charter_files import read_draft
@@ -59,7 +59,7 @@ class Operator:
         check_operator(self.key, charters.current.operators)
 
     def certify(self, subject: str, days: float) -> int:
-        """Certify a PNode or an invite for so many days, or revoke that (0). Returns the Unix time at which it ends."""
+        """Certifies a PNode or an invite for ``days``, or revokes the certificate with 0. Returns the Unix time at which it expires."""
         from dcnr.membership.identity import sign
         from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
 
@@ -77,7 +77,7 @@ class Operator:
 
 
 def is_operator(net: Client) -> bool:
-    """Whether this person can certify PNodes."""
+    """Whether the user is an operator, and so can certify PNodes."""
     from dcnr.roles.process import client_key
 
     try:
@@ -93,7 +93,7 @@ def issue(
     days: Annotated[float, typer.Option(min=0.001, max=DAYS_MOST, help="How long it is trusted.")] = DAYS,
     network: NetworkOption = None,
 ) -> None:
-    """Certify a PNode with your key, so that the community trusts it. Repeat this before the time is over.
+    """Certify a PNode with your key, so that the community trusts it. Repeat this before the certificate expires.
 
     The charter must name you as an operator.
     """
@@ -110,7 +110,7 @@ def issue(
 @app.command("revoke")
 @command
 def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
-    """End your trust in a PNode, or in all that joined by an invite. They stay members of the community."""
+    """Revoke your certificate for a PNode or an invite. The machines stay members of the community."""
     with open_client(network) as net:
         operator = Operator(net)
         nodes = net.nodes()
@@ -128,7 +128,7 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
 @app.command("list")
 @command
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List whom the operators of the community have certified, and until when."""
+    """List the operators' certificates and when they expire."""
     from dcnr.roles.process import client_key
 
     with open_client(network) as net:
@@ -166,7 +166,7 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
 
 
 def find_subject(text: str, nodes: Iterable[NodeInfo]) -> str:
-    """The complete id. Raises :class:`UnknownName`."""
+    """Resolves an id prefix to the id of a PNode, or accepts the full id of a PNode or invite. Raises :class:`UnknownName`."""
     from dcnr.membership.identity import is_peer_id
     from dcnr.orchestrator.community.admissions import is_invite_id
 
@@ -189,7 +189,7 @@ def _kind(subject: str) -> str:
 
 
 def _name(subject: str) -> str:
-    """The beginning of a sentence about it."""
+    """Returns the subject and verb of a message about a PNode or an invite, such as "PNode 1a2b is"."""
     if _kind(subject) == "invite":
         return f"machines that joined by invite {subject} are"
     return f"PNode {subject[:12]} is"
@@ -206,14 +206,14 @@ def _state(one: CertificateInfo, now_unix_s: float) -> str:
 
 
 def _operators_of(subject: str, nodes: Iterable[NodeInfo], certificates: Iterable[CertificateInfo]) -> list[str]:
-    """The keys of those who certify it, also by the invite of a PNode."""
+    """Returns the keys of the operators who certify ``subject``, directly or through a PNode's invite."""
     found = [one.operator for one in certificates if one.subject == subject and one.valid]
     found += [info.operator for info in nodes if info.descriptor.peer == subject and info.operator]
     return sorted(set(found))
 
 
 def _refuse(subject: str, operators: list[str]) -> None:
-    """Raises the error for somebody who has nothing to revoke."""
+    """Raises the error for an operator who has no certificate to revoke for ``subject``."""
     if not operators:
         raise UsageError(f"{_name(subject)} not trusted: there is nothing to revoke (`dcnr trust list`)")
     raise Refused(
@@ -241,9 +241,9 @@ def check(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Check the evidence of a wrong result: compute the step or the answer again, and compare with what the PNode has signed.
+    """Check the evidence of a wrong result by recomputing it. The step or response is compared with what the PNode has signed.
 
-    The exit code is 0 if the result is proven to be wrong. Of exported credit, all signatures are checked, and it is computed again.
+    The exit code is 0 if the result is proven to be wrong. For exported credit, all signatures are checked and the credit is recomputed.
     """
     from dcnr.cli.show.credit import read_export
     from dcnr.runtime.keys import verify
@@ -296,7 +296,7 @@ def _check_credit(exported: Any, *, json: bool) -> None:
 
 
 def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
-    """Compute the step or the answer again if that is possible here. Raises :class:`ComputeError`."""
+    """Recomputes the step or response of the evidence if this machine can, and returns the result. Raises :class:`ComputeError`."""
     from dcnr.cli.processes.recomputing import run_child
     from dcnr.trust.receipts import StoredStateClaim
     from dcnr.trust.responses import WrongResponse

@@ -40,8 +40,8 @@ def is_free(port: int) -> bool:
 
 
 def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
-    """The ports of ``--pnode-ports``. Raises :class:`UsageError` if there are fewer than PNodes, and :class:`AddressInUse` if
-    too few are free. ``listen``: the address of the orchestrator."""
+    """Parses ``--pnode-ports``. Raises :class:`UsageError` if there are fewer ports than PNodes, and :class:`AddressInUse` if too few are
+    free. ``listen``: the address of the orchestrator."""
     ports = parse_ports(text, "--pnode-ports")
     if "-" not in text:
         ports = range(ports.start, min(ports.start + pnodes, PORT_MOST + 1))
@@ -118,7 +118,7 @@ def up(
     ] = None,
     allow_origin: AllowOriginOption = "",
 ) -> None:
-    """Run a local network in child processes until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
+    """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
     from dcnr.runtime.durable import sync_folder
     from dcnr.runtime.restarting import Restarter
@@ -176,7 +176,7 @@ def up(
     folder.mkdir(parents=True, exist_ok=True)
     if http is not None:
         open_keys(http, None if is_local(http) else gateway_keys)
-    sync_folder(folder)  # Says what its file system lacks. The children only say it in their logs.
+    sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
         what = f"{pnodes} PNode{'s' * (pnodes > 1)} of {threads} thread{'s' * (threads > 1)}"
         if orchestrators > 1:
@@ -207,11 +207,11 @@ def _report_start(child: Child) -> None:
 
 
 def _report_store(child: Child) -> None:
-    """What an orchestrator has found out about its store and the mirror."""
+    """Prints an orchestrator's new log messages about its store and the mirror."""
     for line in child.new_log_lines():
         if report := line.partition(" store: ")[2]:
             warn(report)
 
 
 def _end(number: int, frame: object) -> None:
-    raise typer.Exit(0)  # A service manager has ended it in order.
+    raise typer.Exit(0)  # An orderly stop by a service manager.

@@ -1,1 +1,1 @@
-"""Whom the members of a community trust, and why: pure decisions over signed documents."""
+"""Trust in a community, as pure functions over signed documents: charter, certificates, receipts, audit verdicts, evidence and ledger."""

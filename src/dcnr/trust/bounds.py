@@ -1,8 +1,8 @@
-"""Running bounds on what a PNode receives from others. What lies outside raises suspicion, and proves nothing.
+"""Anomaly detection: running bounds on the tensors that a PNode receives. An outlier raises suspicion, but proves nothing.
 
-Bounds cannot be fixed, because norms and directions change while a network learns. So they follow what arrives, step by step, and only
-what stays outside for several steps counts. A PNode that has always given wrong results is therefore not noticed, and neither is one
-whose results are wrong by less than honest ones vary.
+Bounds cannot be fixed, because norms and directions change while a model learns. So they follow what arrives, step by step, and only what
+stays outside for several steps counts. A PNode that has always given wrong results is therefore not noticed, and neither is one whose
+results are wrong by less than honest ones vary.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 FIRST_STEPS = 16
-"""Steps from which the first bounds are made. Nothing is unusual before."""
+"""Number of warm-up steps from which the first bounds are estimated. No anomaly is reported before."""
 MEMORY_STEPS = 16
-"""Steps to which the bounds look back. In small networks, norms double within so many steps at the beginning."""
+"""Window of the moving averages, in steps. In small models, norms double within this many steps at the start of training."""
 UNUSUAL_STEPS = 5
-"""Steps in a row outside the bounds that count as unusual. Honest training was outside for up to 2, after a change of direction."""
+"""Number of consecutive steps outside the bounds that count as an anomaly. Honest training had up to 2, after a change of direction."""
 WIDTH = 5.0
 """Distance of the bounds from the mean, in mean deviations. Honest steps of a settled training stay within 4."""
 NORM_TOLERANCE, COSINE_TOLERANCE = 0.01, 0.05
-"""What is always within the bounds, for values that hardly change: a factor of 1.01 on norms, and so much of a cosine."""
+"""Minimum half-width of the bounds, for values that hardly change: a factor of 1.01 on norms, and an absolute amount on cosines."""
 LEAST_NORM = 1e-30
-"""Tensors of zeros count as such ones."""
+"""Lower clamp on norms, so that a tensor of zeros has a logarithm."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TensorMeasure:
-    """Of one tensor. ``direction``: sums of its elements, always of the same ones. Gradients have none: theirs only stays the same
-    while a network learns what is easy."""
+    """Norm and direction of one received tensor. ``direction``: sums over fixed subsets of its elements. Gradients have none, because their
+    direction is stable only while a model learns what is easy."""
 
     norm: float
     direction: tuple[float, ...] = ()
@@ -42,17 +42,17 @@ class _Band:
     mean: float = 0.0
     deviation: float = 0.0
     outside: int = 0
-    """Steps in a row."""
+    """Number of consecutive steps in which the value was outside the band."""
 
     @property
     def distance(self) -> float:
-        """From the mean to the bounds."""
+        """Distance from the mean to either bound."""
         return WIDTH * self.deviation + self.tolerance
 
     def after(self, value: float, steps: int, *, above: bool) -> _Band:
-        """``steps``: number of earlier ones. ``above``: whether large values can be outside, too.
+        """Returns the band updated with ``value``, after ``steps`` earlier ones. ``above``: whether large values can be outliers, too.
 
-        A value outside moves the bounds by no more than one at their border, so that a single one does not hide the next ones.
+        An outlier moves the band no more than a value at its border would, so that a single one does not hide the next ones.
         """
         if steps == 0:
             return _Band(tolerance=self.tolerance, mean=value)
@@ -72,20 +72,20 @@ class _Band:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
-    """Of the tensors that arrive along one edge, in one direction."""
+    """Running bounds on the norm and direction of the tensors that arrive along one edge, forward or backward."""
 
     steps: int = 0
     norm: _Band = _Band(tolerance=NORM_TOLERANCE)
-    """The logarithm of the norm, averaged over the microbatches of a step."""
+    """Band of the logarithm of the norm, averaged over the microbatches of a step."""
     cosine: _Band = _Band(tolerance=COSINE_TOLERANCE)
-    """Between the direction of a step and the mean of those before."""
+    """Band of the cosine between a step's direction and the mean of earlier directions."""
     direction: tuple[float, ...] = ()
-    """That mean."""
+    """Moving average of the directions of earlier steps."""
 
     def after(self, measures: Sequence[TensorMeasure]) -> tuple[Bounds, str]:
-        """The bounds after another step, and what is unusual; '' = nothing. ``measures``: of its microbatches.
+        """Returns the bounds after a step with these microbatch ``measures``, and a description of an anomaly or ''.
 
-        After a report, new bounds begin, which accept what was unusual.
+        After an anomaly the bounds start anew, and so accept what was unusual.
         """
         norm = sum(math.log(max(measure.norm, LEAST_NORM)) for measure in measures) / len(measures)
         direction = _unit([sum(parts) for parts in zip(*(measure.direction for measure in measures), strict=True)])
@@ -115,6 +115,6 @@ class Bounds:
 
 
 def _unit(direction: Sequence[float]) -> tuple[float, ...]:
-    """A vector of length 1, or of zeros."""
+    """Normalizes a vector to length 1; a zero vector stays as it is."""
     length = math.hypot(*direction)
     return tuple(part / length for part in direction) if length else tuple(direction)

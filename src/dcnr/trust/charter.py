@@ -32,19 +32,19 @@ from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.model.graph import json_bytes
 
 ENVELOPE_BYTES = 64 << 10
-"""Largest signed charter: 600 keys and ids fit."""
+"""Size limit of a signed charter: 600 keys and ids fit."""
 CHAIN_BYTES = 3 << 20
-"""Most bytes of all versions, which are sent in one control frame (``control_bytes``): a thousand small charters."""
+"""Size limit of all charter versions together, which are sent in one control frame (``control_bytes``): a thousand small charters."""
 KEYS_MOST = 32
-"""Most governance keys. Each signature takes 0.1 ms to check."""
+"""Maximum number of governors' keys. Each signature takes 0.1 ms to check."""
 COMPETING_MOST = 8
-"""Most competing versions that a peer keeps beside its own. Only the threshold of a version's keys can make any."""
+"""Maximum number of competing charter versions that a peer keeps beside its own. Only a threshold of governors can create any."""
 NAME_CHARACTERS = 100
 """Longest name of a community."""
 NAME_BYTES = 250
-"""And of a new one in UTF-8, because announcements on the local network have no room for more (RFC 6763)."""
+"""Longest name of a new community in UTF-8 bytes: announcements on the local network have no room for more (RFC 6763)."""
 NUMBER_MOST = 2**53
-"""Largest number in a charter: other programs read it exactly, too."""
+"""Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
 LIMITS = {
     "parameters": "the parameters of a model",
     "releases": "releases",
@@ -52,50 +52,49 @@ LIMITS = {
     "validation": "the validation loss of a promoted checkpoint, in thousandths,",
     "unvetted": "the percentage of a session on PNodes that have not passed enough audits",
 }
-"""What a charter can limit, with what is counted. Limits of later releases are ignored."""
+"""Names of the limits that a charter can set, with the quantity that each one bounds. Limits of later releases are ignored."""
 
 OpenedEnvelope = tuple[bytes, frozenset[str]]
-"""The payload of an envelope, and the keys that have signed exactly these bytes."""
+"""Payload of a signed charter (an envelope), and the keys that have signed exactly these bytes."""
 EnvelopeOpener = Callable[[bytes], OpenedEnvelope]
-"""Opens an envelope. Raises :class:`ProtocolError` if it is malformed or a signature is wrong."""
+"""Function that verifies and unpacks a signed charter. Raises :class:`ProtocolError` if it is malformed or a signature is wrong."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Charter:
-    """One version; the defaults are those of the first one, without rules. Keys and ids have 64 hexadecimal characters."""
+    """One version of a community's rules; the defaults give an unrestricted first version. Keys and ids have 64 hexadecimal characters."""
 
     version: int = 1
-    """1, 2, ..."""
     name: str
     keys: tuple[str, ...]
-    """Those of the governors."""
+    """Public keys of the governors."""
     threshold: int = 1
-    """How many of them must sign the next version."""
+    """Number of governors who must sign the next version."""
     orchestrators: tuple[str, ...]
-    """Keys that may own sessions."""
+    """Keys of the orchestrators, which may own sessions."""
     producers: tuple[str, ...] = ()
-    """Keys that may create, delete and promote."""
+    """Keys of the people who may create, delete and promote models, datasets and sessions."""
     operators: tuple[str, ...] = ()
-    """Trusted operators of PNodes."""
+    """Keys of the operators, who certify PNodes as trusted."""
     networks: tuple[str, ...] | None = None
-    """Ids of the networks that may run; ``None`` = all that a producer registers."""
+    """Ids of the models that may run; ``None`` = all that a producer registers."""
     datasets: tuple[str, ...] | None = None
     """Ids of the datasets that may be used; ``None`` = all that a producer adds."""
     open: bool = False
     """Whether joining needs no join key."""
     limits: Mapping[str, int] = field(default_factory=dict)
-    """See :data:`LIMITS`."""
+    """Quotas of the community, by their names in :data:`LIMITS`."""
     protocol_min: int = 1
     """The lowest protocol version that members may speak."""
     expires: int | None = None
-    """Unix time in seconds. Only orchestrators look at it, because volunteers' clocks may be wrong."""
+    """Expiry time of the charter in Unix seconds. Only orchestrators check it, because volunteers' clocks may be wrong."""
     previous: tuple[str, ...] = ()
-    """The id of the version that it follows, or those of the competing versions that it ends. Empty for the first one."""
+    """Id of the preceding version, or ids of the competing versions of a fork that this one ends. Empty for the first version."""
     test: bool = False
     """Whether this is a test network, where PNodes may give wrong results on purpose."""
 
     def to_bytes(self) -> bytes:
-        """The payload, which is signed."""
+        """Returns the canonical bytes that governors sign."""
         return json_bytes(
             {
                 "version": self.version,
@@ -119,12 +118,12 @@ class Charter:
 
 
 def id_of(payload: bytes) -> str:
-    """The id of a version: its sha256. That of the first one is also the community's."""
+    """Returns the id of a charter version: its sha256. The id of the first version is also the community's."""
     return hashlib.sha256(payload).hexdigest()
 
 
 def read_charter(payload: bytes) -> Charter:
-    """Raises :class:`ProtocolError` for anything else than a charter. Fields of later releases are ignored."""
+    """Parses a charter, ignoring fields of later releases. Raises :class:`ProtocolError` if it is malformed."""
     try:
         value = json.loads(payload)
         if not isinstance(value, dict):
@@ -160,7 +159,7 @@ def read_charter(payload: bytes) -> Charter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MissingSignatures:
-    """Signatures that a version needs before it is valid: so many, of these keys."""
+    """Signatures that a charter version still needs to be valid: ``count`` more from among ``keys``."""
 
     count: int
     keys: tuple[str, ...]
@@ -172,22 +171,22 @@ class MissingSignatures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Version:
-    """A charter with its place in the chain."""
+    """A signed charter with its position in the chain of versions."""
 
     id: str
     charter: Charter
     envelope: bytes
     signers: frozenset[str]
     missing: tuple[MissingSignatures, ...]
-    """Empty = it is valid."""
+    """Signatures that this version still needs; empty if it is valid."""
     follows: str
-    """The version whose keys decided: the one before, or the last common one of those that it ends. Empty for the first one."""
+    """Id of the version whose governors authorize this one: its predecessor, or the common ancestor of a fork. Empty for the first."""
     ends: frozenset[str]
-    """The competing versions that it replaces: those that it names, and those that these had replaced."""
+    """Ids of the competing versions that this one replaces: those that it names, and those that these had replaced."""
 
     @property
     def lacks(self) -> str:
-        """:attr:`missing` in words."""
+        """Description of the missing signatures, for messages."""
         return " and ".join(map(str, self.missing))
 
     def __str__(self) -> str:
@@ -195,19 +194,16 @@ class Version:
 
 
 class Charters:
-    """The charters of one community, from the first one on, as one peer knows them. The module's text has the rules.
-
-    ``community``: its id.
-    """
+    """One peer's verified chain of charter versions, with its forks, for the community whose id is ``community``."""
 
     def __init__(self, community: str, open: EnvelopeOpener) -> None:
         self.community = community
         self._open = open
         self._known: dict[str, Version] = {}
-        """In the order in which they are stored: offered in this order, they lead to the same state."""
+        """Known versions by id, in storage order: offering them in this order reproduces the same state."""
         self._current = ""
         self._competing: tuple[str, ...] = ()
-        """The newest versions of other sides. Each follows a version on the way to the current one."""
+        """Ids of the newest versions on other branches of a fork. Each follows an ancestor of the current version."""
 
     @property
     def current(self) -> Charter:
@@ -223,12 +219,12 @@ class Charters:
 
     @property
     def versions(self) -> tuple[Version, ...]:
-        """Everything that others need to check the current version and to learn of a fork."""
+        """All known versions, which another peer needs to verify the current one and to learn of a fork."""
         return tuple(self._known.values())
 
     @property
     def envelopes(self) -> tuple[bytes, ...]:
-        """The versions as they are stored and sent."""
+        """All known versions in signed form, as they are stored and sent."""
         return tuple(version.envelope for version in self._known.values())
 
     @property
@@ -247,7 +243,7 @@ class Charters:
 
     @property
     def frozen(self) -> str:
-        """Why no newer version is adopted; empty = the next one is."""
+        """Description of the fork that blocks newer versions; empty if there is no fork."""
         fork = self.fork
         if not fork:
             return ""
@@ -258,15 +254,14 @@ class Charters:
         )
 
     def examine(self, envelope: bytes) -> Version:
-        """A version that follows known ones, also if it still needs signatures.
+        """Parses a signed version that follows known ones, even if it still needs signatures.
 
-        Raises :class:`ProtocolError` if it is malformed or does not follow them, and :class:`Refused` if it belongs to another
-        community.
+        Raises :class:`ProtocolError` if it is malformed or does not follow them, and :class:`Refused` if it is another community's.
         """
         return self._examine(envelope, self._known)
 
     def offer(self, envelopes: Sequence[bytes]) -> bool:
-        """Adopt what follows, and return whether something has changed. What is known already may be among it.
+        """Adopts the new versions among ``envelopes``, and returns whether anything has changed. Known versions are skipped.
 
         Raises :class:`ProtocolError` or :class:`Refused` with the reason if one of them is not a valid version. Then none is adopted.
         """
@@ -294,10 +289,10 @@ class Charters:
         return True
 
     def following(self, envelopes: Sequence[bytes]) -> tuple[bytes, ...]:
-        """What is new in the versions that a governor publishes, for :meth:`offer`. Adopts nothing.
+        """Returns the new versions among those that a governor publishes, for :meth:`offer`. Adopts nothing.
 
-        Also raises :class:`Refused` if the last one would not be the current version. So one that competes with the current one is
-        refused before it causes a fork: its governors can still base it on the current one.
+        Also raises :class:`Refused` if the last one would not be the current version. So one that competes with the current one is refused
+        before it causes a fork: its governors can still base it on the current one.
         """
         trial = self._trial(envelopes)
         if trial._competing and not self._competing:
@@ -313,11 +308,11 @@ class Charters:
         return self._added(trial)
 
     def unknown(self, envelopes: Sequence[bytes]) -> tuple[bytes, ...]:
-        """Those among them that :meth:`offer` would add. Adopts nothing; raises the same errors."""
+        """Returns the envelopes that :meth:`offer` would add. Adopts nothing; raises the same errors."""
         return self._added(self._trial(envelopes))
 
     def _trial(self, envelopes: Sequence[bytes]) -> Charters:
-        """A copy that has been offered these versions."""
+        """Returns a copy of the chain to which these versions have been offered."""
         trial = Charters(self.community, self._open)
         trial._known, trial._current, trial._competing = self._known, self._current, self._competing
         trial.offer(envelopes)
@@ -365,7 +360,7 @@ class Charters:
 
 
 def _place_of(charter: Charter, known: Mapping[str, Version]) -> tuple[str, frozenset[str]]:
-    """:attr:`Version.follows` and :attr:`Version.ends`. Raises :class:`ProtocolError` if it does not follow known versions."""
+    """Computes :attr:`Version.follows` and :attr:`Version.ends`. Raises :class:`ProtocolError` unless ``charter`` follows known ones."""
     what = f"version {charter.version} of the charter"
     if any(one not in known for one in charter.previous):
         newest = max((version.charter.version for version in known.values()), default=0)
@@ -389,7 +384,7 @@ def _placed(
         return (current, competing) if competing else (new.id, ())
     own = _successor(new.follows, current, known)
     if own is None or new.id in own.ends or any(new.id in known[one].ends for one in competing):
-        return current, competing  # It belongs to another side, or was replaced.
+        return current, competing  # It is on another branch, or was replaced.
     if own.id in new.ends:
         way = _lineage(new.follows, known)
         return new.id, tuple(one for one in competing if known[one].follows in way and one not in new.ends)
@@ -398,7 +393,7 @@ def _placed(
 
 
 def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
-    """The versions whose keys decided, from this one back to the first one."""
+    """Returns the ids of a version and of all versions that authorized it (:attr:`Version.follows`), back to the first one."""
     way: set[str] = set()
     while version:
         way.add(version)
@@ -407,7 +402,7 @@ def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
 
 
 def _successor(version: str, current: str, known: Mapping[str, Version]) -> Version | None:
-    """The version on the way to the current one that follows ``version``."""
+    """Returns the successor of ``version`` in the lineage of ``current``, if there is one."""
     while current:
         if known[current].follows == version:
             return known[current]
@@ -416,7 +411,7 @@ def _successor(version: str, current: str, known: Mapping[str, Version]) -> Vers
 
 
 def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:
-    """These versions, and all to which they lead back."""
+    """Returns the ids of these versions and of all their ancestors."""
     found: set[str] = set()
     waiting = list(versions)
     while waiting:
@@ -428,7 +423,7 @@ def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str
 
 
 def _order(known: Mapping[str, Version]) -> Callable[[str], tuple[int, str]]:
-    """A version has a higher number than those that it names."""
+    """Returns a sort key that puts every version after its ancestors, which have lower numbers."""
     return lambda one: (known[one].charter.version, one)
 
 
@@ -474,7 +469,7 @@ def _name(value: dict[str, Any]) -> str:
 
 
 def is_id(text: object) -> bool:
-    """Whether this is a key or an id as charters have them: 64 hexadecimal characters in lower case."""
+    """Whether ``text`` has the form of a key or id in a charter: 64 hexadecimal characters in lower case."""
     return isinstance(text, str) and len(text) == 64 and not set(text) - set("0123456789abcdef")
 
 
@@ -505,6 +500,6 @@ def _limits(value: dict[str, Any]) -> dict[str, int]:
 
 
 def _abbreviated(value: object) -> str:
-    """The beginning of a value that may be long."""
+    """Returns the ``repr`` of a value, cut to 80 characters."""
     text = repr(value)
     return text if len(text) <= 80 else f"{text[:80]}..."

@@ -1,7 +1,7 @@
-"""Which hosts are audited: decided by a secret to which an orchestrator has committed before it knew the receipts.
+"""Commit-reveal lottery that selects hosts for audits, by a secret to which the orchestrator committed before it saw the receipts.
 
-Each draw reveals the secret of the commitment before it, and commits to the next one. So nobody, the orchestrator included, can
-choose who is audited after seeing what was computed, and everybody can check the choice later.
+Each draw reveals the secret of the previous commitment, and commits to the next one. So nobody, the orchestrator included, can choose who
+is audited after seeing what was computed, and everybody can check the choice later.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dcnr.ids import PeerId, Sha256
 from dcnr.model.graph import json_bytes
 
 DRAW = "draw"
-"""The purpose of the signature."""
+"""Signature purpose (domain separator) of a :class:`Draw`."""
 
 
 def commitment(secret: str) -> Sha256:
@@ -24,7 +24,7 @@ def commitment(secret: str) -> Sha256:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draw:
-    """``interval``: the id of the stored receipts; empty for the first commitment of an orchestrator's start."""
+    """One round of the audit lottery. ``interval``: id of the stored receipts; empty for an orchestrator's first commitment."""
 
     interval: Sha256
     secret: str
@@ -36,7 +36,7 @@ class Draw:
 
     @staticmethod
     def from_bytes(data: bytes) -> Draw:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses a draw. Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
             interval, secret, following = value["interval"], value["secret"], value["next"]
@@ -47,6 +47,6 @@ class Draw:
         return Draw(interval=Sha256(interval), secret=secret, next=Sha256(following))
 
     def share(self, peer: PeerId, purpose: str = "") -> float:
-        """A number in [0, 1) that nobody could know before: a host is audited if it is below its rate."""
+        """Returns an unpredictable number in [0, 1) for a host, which is audited if the number is below its audit rate."""
         word = hashlib.sha256(f"{self.secret}/{self.interval}/{peer}/{purpose}".encode()).digest()
         return int.from_bytes(word[:8], "big") / 2**64

@@ -1,8 +1,7 @@
-"""The evidence of a wrong result: one step of one PNode, with everything that entered it.
+"""Evidence of a wrong result in pipeline-parallel training, and the stored and file formats of all kinds of evidence.
 
-It consists of a signed description and of *objects*: the states before the step, and the rows and tensors that the PNode had received.
-The hashes of all of them are in receipts that the PNode itself has signed. So anybody can compute the step again, and needs nobody's
-word for what the PNode was given or what it has answered.
+Evidence consists of a signed description and of *objects*: the states before the step, and the examples and tensors that the PNode had
+received. Their hashes are in receipts that the PNode itself has signed, so anybody can recompute the step without trusting a third party.
 """
 
 from __future__ import annotations
@@ -27,47 +26,46 @@ from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, 
 from dcnr.trust.sums import WrongSum
 
 EVIDENCE = "evidence"
-"""The purpose of the signature of a description."""
+"""Signature purpose (domain separator) of the description of evidence."""
 PREFIX = "community/evidence/"
 
 
 def description_key(id: str) -> str:
-    """Where the signed description is in the store."""
+    """Returns the store key of the signed description of the evidence ``id``."""
     return f"{PREFIX}{id}/{id}.json"
 
 
 def exhibit_key(id: str, sha256: Sha256) -> str:
-    """Where an object is in the store."""
+    """Returns the store key of an object (a state or an input tensor) of the evidence ``id``."""
     return f"{PREFIX}{id}/{sha256}.bin"
 
 
 @dataclass(frozen=True, kw_only=True)
 class Evidence:
-    """The description. Its receipts say what was computed, the rest is needed to compute it again."""
+    """Evidence of a wrong pipeline-parallel step: the signed receipts, and the metadata needed to recompute the step."""
 
     receipt: Signed
-    """Of the wrong step, by the PNode that has computed it."""
+    """The accused PNode's receipt for the wrong step."""
     before: tuple[Signed, ...]
-    """Its receipt of the step before; none if the step was the first one after a placement."""
+    """The accused PNode's receipt for the previous step; empty if the step was the first after a placement."""
     later: tuple[Signed, ...]
-    """Its receipts of the steps after it, as far as they are needed: a signature covers all steps before it, and it may have signed only
-    some of them correctly."""
+    """The accused PNode's later receipts, up to one with a valid signature, which covers all earlier steps. Others may lack one."""
     auditors: tuple[Signed, ...]
-    """The receipts of those who have computed the step with another result."""
+    """Receipts of the auditors that computed the step with a different result."""
     record: bytes
-    """As its session's id demands."""
+    """The session's record, in the exact bytes that hash to the session's id."""
     extensions: tuple[Extension, ...]
     definition: bytes
     placement: Mapping[VNodeId, PeerId]
     threads: int
-    """Of the PNode's worker. They determine its numeric class, as does ``portable``."""
+    """Thread count of the accused PNode's worker. Together with ``portable``, it determines the numeric class."""
     portable: bool
     draws: tuple[str, ...]
-    """By which the PNode or its auditors were chosen. Their commitments are in the store."""
+    """Lottery draws that selected the PNode or its auditors. Their commitments are in the store."""
     stored: tuple[Signed, ...] = ()
-    """The PNode's statement that it has stored another state than it had computed. Then nothing has to be computed again."""
+    """The PNode's signed claim to have stored a state other than the one it computed. With it, no recomputation is needed."""
     objects: tuple[Sha256, ...] = ()
-    """Those that are stored, in the order of a file; none = they could not be collected."""
+    """Hashes of the stored input objects, in their order in an evidence file; empty if they could not be collected."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -90,7 +88,7 @@ class Evidence:
 
     @staticmethod
     def from_bytes(data: bytes) -> Evidence:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses the description. Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
             found = Evidence(
@@ -116,28 +114,28 @@ class Evidence:
 
     @cached_property
     def account(self) -> Account:
-        """What the accused PNode has signed of the step."""
+        """The accused PNode's account of the step."""
         return Account.from_bytes(self.receipt.body)
 
     @cached_property
     def others(self) -> tuple[Account, ...]:
-        """What its auditors have signed."""
+        """The auditors' accounts of the step."""
         return tuple(Account.from_bytes(receipt.body) for receipt in self.auditors)
 
     @cached_property
     def states(self) -> Mapping[VNodeId, Sha256]:
-        """The states before the step. Empty hash = it follows from the seed."""
+        """Hash of each VNode's state before the step. Empty hash = the state follows from the seed."""
         before = Account.from_bytes(self.before[0].body).states if self.before else {}
         return {**self.account.given, **before}
 
     @property
     def entered(self) -> frozenset[Sha256]:
-        """The rows and tensors that the PNode has received."""
+        """Hashes of the examples and tensors that the PNode has received in the step."""
         return frozenset((*_each(self.account.rows), *_each(self.account.received)))
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:
-        """The objects from which the step can be computed; none if it is unknown from which states it was."""
+        """Hashes of all objects needed to recompute the step; empty if the states before it are unknown."""
         if self.account.previous and not self.before:
             return ()
         return tuple(sorted({sha256 for sha256 in (*self.states.values(), *self.entered) if sha256}))
@@ -148,7 +146,7 @@ class Evidence:
         return replace(record, recipe=extended(record.recipe, self.extensions))
 
     def check(self, verify: Verify) -> None:
-        """Raises :class:`ProtocolError` if a signature is wrong, or if something does not belong to the same step."""
+        """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part does not belong to the same step."""
         account = self.account
         name = f"PNode {account.peer[:12]}"
         own = (*self.before, self.receipt, *self.later)
@@ -184,7 +182,7 @@ class Evidence:
             raise ProtocolError("the objects are not those that have entered the step")
 
     def given_otherwise(self) -> str:
-        """What the PNode was given otherwise than its auditors; '' = nothing. Then a difference need not be its fault."""
+        """Describes an input in which the PNode and its auditors differ; '' = none. With one, a different result need not be its fault."""
         account = self.account
         for other in self.others:
             if other.rows != account.rows:
@@ -207,13 +205,13 @@ AnyEvidence = Evidence | WrongResponse | WrongSum
 
 
 def seal(evidence: AnyEvidence, signer: Signer) -> bytes:
-    """The description as it is stored. Its sha256 is the id of the evidence."""
+    """Returns the signed description of the evidence as it is stored. Its sha256 is the id of the evidence."""
     return json_bytes(signed_to_json(sign(signer, EVIDENCE, evidence.to_bytes())))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifiedEvidence:
-    """Evidence whose signatures are right."""
+    """Evidence whose signatures have been verified, with its id."""
 
     id: Sha256
     evidence: AnyEvidence
@@ -222,7 +220,7 @@ class VerifiedEvidence:
 
 
 def open_sealed(data: bytes, verify: Verify) -> VerifiedEvidence:
-    """Raises :class:`ProtocolError` if a bit was changed, or if it is no evidence."""
+    """Parses and verifies the output of :func:`seal`. Raises :class:`ProtocolError` if a bit was changed, or if it is no evidence."""
     try:
         signed = signed_from_json(json.loads(data))
         same = json_bytes(signed_to_json(signed)) == data
@@ -250,14 +248,14 @@ def _read(body: bytes) -> AnyEvidence:
 
 
 def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
-    """One file: the description, the sizes of the objects, and the objects."""
+    """Returns a self-contained evidence file: the signed description, the sizes of the objects, and the objects."""
     found = list(objects)
     return b"".join((sealed, b"\n", json_bytes(list(map(len, found))), b"\n", *found))
 
 
 def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha256, bytes]]:
-    """The objects are all that the description names, or none. Raises :class:`ProtocolError` like :func:`open_sealed`, and
-    :class:`CorruptObject` for a damaged object."""
+    """Reads an evidence file, which has either all objects that the description names or none. Raises :class:`ProtocolError` like
+    :func:`open_sealed`, and :class:`CorruptObject` for a damaged object."""
     sealed, _, rest = data.partition(b"\n")
     opened = open_sealed(sealed, verify)
     listed, _, content = rest.partition(b"\n")

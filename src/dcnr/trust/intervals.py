@@ -1,4 +1,4 @@
-"""The receipts of an interval: the steps between two kept states, as each host of the placement accounts for them."""
+"""Receipts of all hosts for an audit interval (the steps between two retained states), and their consistency checks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dcnr.trust.signatures import Verify, is_signed, may_have
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IntervalReceipts:
-    """What the hosts of a placement have signed of the steps ``first`` to ``last``: ``receipts`` of each host, in the order of the steps."""
+    """Signed receipts of each host of a placement for the steps ``first`` to ``last``, in step order."""
 
     session: SessionId
     instance: Instance
@@ -26,7 +26,7 @@ class IntervalReceipts:
     receipts: Mapping[PeerId, Sequence[Signed]]
 
     def to_bytes(self) -> bytes:
-        """As it is stored, before anybody knows what will be audited."""
+        """Returns the bytes that are stored before anybody knows which host will be audited."""
         return json_bytes(
             {
                 "session": self.session,
@@ -44,9 +44,8 @@ class IntervalReceipts:
         return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
 
     def accounts(self, peer: PeerId, incarnation: Incarnation, verify: Verify) -> list[Account]:
-        """What a host has signed. Raises :class:`ProtocolError` if its receipts do not belong to these steps, or not to each other.
-
-        Each account names the one before, so only the last signature has to be checked."""
+        """Returns a host's verified accounts; being a hash chain, they need only the last signature. Raises :class:`ProtocolError` if its
+        receipts do not belong to these steps, or do not form a chain."""
         if peer not in self.receipts:
             raise ProtocolError(f"PNode {peer} has not given its receipts")
         signed = self.receipts[peer]
@@ -66,10 +65,8 @@ class IntervalReceipts:
 def contradictions(
     accounts: Mapping[PeerId, Account], silent: Collection[PeerId] = ()
 ) -> list[tuple[PeerId, PeerId, int]]:
-    """Pairs of PNodes, sender and receiver, with the edge, that have signed different hashes for what one has sent to the other in a
-    step. ``silent``: twins, which receive the same as their hosts but send nothing.
-
-    Links check every hash, so one of the two lies. Which one, only an audit can tell."""
+    """Returns (sender, receiver, edge) wherever two PNodes have signed different hashes for the same tensor in a step. Connections check
+    every hash, so one of them lies; only an audit can tell which. ``silent``: twins, which receive like their hosts but send nothing."""
     found = []
     for receiver, account in accounts.items():
         for way, received in account.received.items():
@@ -80,7 +77,7 @@ def contradictions(
 
 
 def first_difference(claimed: Sequence[Account], computed: Sequence[Account]) -> int:
-    """The first step whose results differ; 0 = none does. ``computed`` may end earlier."""
+    """Returns the first step whose results differ, or 0. ``computed`` may end earlier than ``claimed``."""
     for ours, theirs in zip(claimed, computed, strict=False):
         if ours.result != theirs.result:
             return ours.step

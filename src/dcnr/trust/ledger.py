@@ -1,11 +1,10 @@
-"""What a community remembers of the work of its PNodes: credit, how often each of them is audited, and quarantine.
+"""The ledger: a community's replicated record of each PNode's credit, audit rate and quarantine.
 
-Orchestrators append *entries* to one series, each with the :class:`SettledWork` that was settled since the entry before. The
-:class:`Ledger` follows from these entries in their order, so everybody who reads them has the same one. It has no clock: times
-come from the entries, and whoever asks whether a quarantine lasts gives the time.
+Orchestrators append *entries* to one log, each with the :class:`SettledWork` since the previous entry. The :class:`Ledger` is a
+deterministic function of these entries, so all readers agree. It has no clock: times come from the entries or from the caller.
 
-Two orchestrators may report the same steps, because a session has changed its owner. Then the report that says most counts
-(:data:`RESULTS`), and each step counts once.
+After a change of owner, two orchestrators may report the same steps. The report of highest precedence (:data:`RESULTS`) then wins, and each
+step counts once.
 """
 
 from __future__ import annotations
@@ -24,44 +23,42 @@ from dcnr.model.graph import json_bytes
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)
-"""What became of an interval, by weight. ``withheld``: the PNode did not supply what its auditor needed. ``consistent``: its first step
-was compared with that of a PNode which rounds differently."""
+"""Audit results of an interval, by rising precedence. ``withheld``: the PNode did not supply what its auditor needed. ``consistent``: its
+first step was compared with that of a PNode which rounds differently."""
 _AUDITED = (PASSED, FAILED)
 _CREDITED = (UNAUDITED, CONSISTENT, PASSED)
 
 FAILURES_MOST = 16
-"""Number of failures of a PNode that are remembered. With so many, its quarantine has reached its longest period."""
+"""Number of audit failures kept per PNode. With this many, its quarantine has reached the longest period."""
 SPANS_MOST = 256
-"""Number of spans of settled steps that are remembered of a PNode in a session. Neighbours with the same result are one span, so
-these are the newest 128 audits."""
+"""Number of spans of settled steps kept per PNode and session. Adjacent equal results merge, so this covers the newest 128 audits."""
 SESSIONS_MOST = 1000
 """Number of sessions whose audits are remembered."""
 SETTLED_ENTRIES = 1000
-"""For so many entries the ledger remembers which steps were settled. Reports of two owners come within minutes of each other."""
+"""Number of entries for which settled steps are kept to detect duplicates. Reports of two owners come within minutes of each other."""
 UNIX_S_MOST = 2**37
-"""Largest time: in the year 6325."""
+"""Largest accepted Unix time, in the year 6325."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettledWork:
-    """What a PNode has done in an interval of a session, and what became of it."""
+    """A PNode's work in the steps ``first`` to ``last`` (inclusive) of a session, with its audit result."""
 
     peer: PeerId
     session: SessionId
-    """Or, with the prefix ``serve-``, an answer to a question, which is a single step."""
+    """Id of the session or, with the prefix ``serve-``, of an inference response, which counts as a single step."""
     instance: Instance
     first: int
     last: int
-    """The steps ``first`` to ``last``."""
     flops: int
-    """Of its VNodes over all these steps."""
+    """FLOPs of the PNode's VNodes over all these steps."""
     result: str
-    """One of :data:`RESULTS`."""
+    """Audit result, one of :data:`RESULTS`."""
     auditors: tuple[PeerId, ...] = ()
     evidence: Sha256 = Sha256("")
-    """Of a failed audit."""
+    """Id of the evidence, if the audit failed."""
     obstacle: str = ""
-    """Why it could not be audited although it had been drawn (:data:`dcnr.trust.verdict.OBSTACLES`)."""
+    """Reason why the work was not audited although it was drawn for an audit (:data:`dcnr.trust.verdict.OBSTACLES`)."""
 
     def to_json(self) -> dict[str, Any]:
         value: dict[str, Any] = {
@@ -82,7 +79,7 @@ class SettledWork:
 
     @staticmethod
     def from_json(value: Any) -> SettledWork:
-        """Raises ``ValueError``, ``TypeError`` or ``KeyError`` if it is malformed."""
+        """Parses settled work. Raises ``ValueError``, ``TypeError`` or ``KeyError`` if it is malformed."""
         first, last = value["steps"]
         work = SettledWork(
             peer=PeerId(_name(value["peer"])),
@@ -105,14 +102,14 @@ class SettledWork:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerEntry:
-    """What one orchestrator has settled. ``ledger``: the complete state before this entry, so that older ones are not needed."""
+    """Batch of work that one orchestrator has settled. ``ledger``: snapshot of the state before it, which makes older entries unnecessary."""
 
     community: str
-    """Its id, so that the entry is worthless elsewhere."""
+    """Id of the community, so that the entry cannot be replayed in another one."""
     number: int
-    """1, 2, ..."""
+    """Position in the ledger, from 1."""
     unix_s: int
-    """When it was written, by the clock of its orchestrator."""
+    """Time at which the entry was written, by the clock of its orchestrator."""
     works: tuple[SettledWork, ...]
     ledger: Mapping[str, Any] | None = None
 
@@ -127,7 +124,7 @@ class LedgerEntry:
 
     @staticmethod
     def from_bytes(data: bytes) -> LedgerEntry:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses an entry. Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
             return LedgerEntry(
@@ -143,14 +140,14 @@ class LedgerEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditFailure:
-    """A reason for a quarantine."""
+    """Failed audit of the steps ``first`` to ``last`` that caused a quarantine."""
 
     unix_s: int
     session: SessionId
     first: int
     last: int
     withheld: bool
-    """It did not supply what audits needed, several times in a row."""
+    """Whether the PNode withheld data from several audits in a row, as opposed to computing a wrong result."""
     evidence: Sha256 = Sha256("")
 
     def __str__(self) -> str:
@@ -167,23 +164,23 @@ class AuditFailure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PNodeRecord:
-    """What is known of a PNode."""
+    """Credit and audit history of one PNode."""
 
     credit_flops: int = 0
-    """Validated work: that which failed or was withheld earns nothing."""
+    """FLOPs of validated work. Work that failed an audit or was withheld earns nothing."""
     passed: int = 0
-    """Consecutive audits that it has passed."""
+    """Number of consecutive audits that the PNode has passed."""
     withheld: int = 0
-    """Consecutive audits for which it did not supply the data."""
+    """Number of consecutive audits for which the PNode did not supply the data."""
     failures: tuple[AuditFailure, ...] = ()
-    """The newest ones, oldest first."""
+    """Most recent failures that caused a quarantine, oldest first."""
     until_unix_s: int = 0
-    """End of its newest quarantine."""
+    """End of the PNode's most recent quarantine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
-    """What was settled of a PNode's work in a session."""
+    """Counts of a PNode's settled and audited steps and intervals in one session."""
 
     steps: int = 0
     audited_steps: int = 0
@@ -193,7 +190,7 @@ class Tally:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Span:
-    """Settled steps. ``flops``: of each of them."""
+    """Range of settled steps with one audit result. ``flops`` is per step."""
 
     first: int
     last: int
@@ -204,7 +201,7 @@ class _Span:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Settled:
-    """The settled steps of a PNode in a session, and the newest entry with some of them."""
+    """Settled steps of a PNode in a session, and the number of the newest entry that reported some of them."""
 
     entry: int
     spans: tuple[_Span, ...]
@@ -214,7 +211,7 @@ _SettledKey = tuple[SessionId, Instance, PeerId]
 
 
 class Ledger:
-    """See the module's docstring."""
+    """Credit, audit rates and quarantines of all PNodes, computed by applying ledger entries in order."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -222,12 +219,12 @@ class Ledger:
         """Number of the newest entry."""
         self.records: dict[PeerId, PNodeRecord] = {}
         self.sessions: dict[SessionId, dict[PeerId, Tally]] = {}
-        """Those with the newest work, the newest one last."""
+        """Audit counts per PNode of the most recently active sessions, the newest last."""
         self.obstacles: dict[SessionId, dict[str, int]] = {}
-        """For the same sessions: how many steps could not be audited, by the reason."""
+        """Number of steps that could not be audited, by session and reason."""
         self._settled: dict[_SettledKey, _Settled] = {}
         self._suspected: dict[PeerId, int] = {}
-        """Audits that a PNode has to pass until it is not suspected any more."""
+        """Number of audits that each suspected PNode must still pass to be cleared."""
 
     # --- what follows from the entries ----------------------------------------------------------------------
 
@@ -245,24 +242,24 @@ class Ledger:
             return 1.0
         proven = self.is_proven(peer)
         rate = max(limits.audit_floor, 1 / record.passed) if proven else 1.0
-        # Who runs a machine says nothing about its memory, so after a failure it has to prove itself like any other.
+        # A trusted operator does not rule out faulty memory, so after a failure the PNode must prove itself like any other.
         return rate * limits.audit_trusted_share if trusted and (proven or not record.failures) else rate
 
     def is_proven(self, peer: PeerId) -> bool:
-        """Whether a PNode has passed so many audits in a row that not everything of it is audited."""
+        """Whether a PNode has passed enough audits in a row that only a sample of its work is audited."""
         return self.record(peer).passed >= self._limits.audits_first
 
     def suspect(self, peer: PeerId) -> None:
-        """Audit everything of a PNode until it has passed several audits. Nobody else learns of it."""
+        """Audits all work of a PNode until it has passed several audits. The suspicion is local and not written to the ledger."""
         self._suspected[peer] = self._limits.audits_suspected
 
     def quarantined(self, peer: PeerId, unix_s: float) -> str:
-        """Why a PNode gets no work; '' = it does."""
+        """Returns the reason why a PNode is in quarantine at this time, or '' if it is not."""
         record = self.record(peer)
         return str(record.failures[-1]) if unix_s < record.until_unix_s else ""
 
     def has(self, work: SettledWork) -> bool:
-        """Whether this, or more, was reported of these steps. They are forgotten after :data:`SETTLED_ENTRIES` entries."""
+        """Whether the ledger has these steps with at least this result. Steps are forgotten after :data:`SETTLED_ENTRIES` entries."""
         before = self._spans(work)
         return _merged(before, _span_of(work)) == before
 
@@ -313,12 +310,12 @@ class Ledger:
         self.records[work.peer] = record
 
     def _spans(self, work: SettledWork) -> tuple[_Span, ...]:
-        """What was reported of this PNode's steps in the session."""
+        """Returns the spans already settled for the PNode, session and instance of ``work``."""
         settled = self._settled.get((work.session, work.instance, work.peer))
         return () if settled is None else settled.spans
 
     def judged(self, record: PNodeRecord, work: SettledWork, unix_s: int) -> PNodeRecord:
-        """The record after the result of another interval."""
+        """Returns a PNode's record updated with the audit result of ``work``, which may start a quarantine."""
         if work.result == UNAUDITED:
             return record
         if work.result == CONSISTENT:
@@ -353,7 +350,7 @@ class Ledger:
     # --- the complete state ---------------------------------------------------------------------------------
 
     def to_json(self) -> dict[str, Any]:
-        """Everything that is needed to continue with later entries."""
+        """Returns a snapshot of the ledger, to which later entries can be applied."""
         return {
             "records": {
                 peer: [
@@ -409,8 +406,7 @@ def moment(unix_s: int) -> str:
 
 
 def detection_probability(rate: float, liar_share: float, intervals: int) -> float:
-    """The probability with which a PNode was found that lies in this share of its intervals, if each of them was audited with
-    probability ``rate``."""
+    """Probability that audits catch a PNode that lies in ``liar_share`` of its intervals, if each is audited with probability ``rate``."""
     return 1 - (1 - rate * liar_share) ** intervals
 
 
@@ -427,7 +423,7 @@ def _span_of(work: SettledWork) -> _Span:
 
 
 def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
-    """``spans`` with another report. They are in order and do not overlap."""
+    """Merges a new report into sorted, disjoint ``spans``. Where they overlap, the result of higher precedence wins."""
     apart = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
     here = [*spans[len(apart) : len(spans) - len(later)], new]
@@ -445,7 +441,7 @@ def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
 
 
 def _shortened(spans: tuple[_Span, ...]) -> tuple[_Span, ...]:
-    """Without details of the oldest steps. Only a failure can still change what they have earned."""
+    """Collapses the oldest spans into one to stay within :data:`SPANS_MOST`. Only a failure can still change their credit."""
     if len(spans) <= SPANS_MOST:
         return spans
     old, rest = spans[: 1 - SPANS_MOST], spans[1 - SPANS_MOST :]

@@ -18,27 +18,27 @@ from dcnr.errors import ProtocolError, Refused
 from dcnr.model.graph import json_bytes
 
 CERTIFICATE = "certificate"
-"""The purpose of the signature of a :class:`OperatorCertificate`."""
+"""Signature purpose (domain separator) of an :class:`OperatorCertificate`."""
 CERTIFICATE_BYTES = 512
 """Largest certificate: twice what one needs."""
 NUMBER_MOST = 2**53
-"""Largest number in a certificate: other programs read it exactly, too."""
+"""Largest number in a certificate, so that JSON parsers that use doubles read it exactly."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorCertificate:
-    """The statement of an operator, who signs it."""
+    """An operator's signed statement that a PNode, or every PNode of an invite, is trusted until a given time."""
 
     community: str
     subject: str
-    """The id of a PNode, or that of an invite: then it is about all that have joined by it."""
+    """Id of the certified PNode, or of an invite, which covers all PNodes that joined with it."""
     serial: int
-    """1, 2, ... for each operator and subject."""
+    """Serial number, from 1 for each operator and subject. The highest one counts."""
     until_unix_s: int
-    """0 = the operator revokes what it has said before. Only orchestrators compare it with a clock."""
+    """Expiry time; 0 revokes the operator's earlier certificate. Only orchestrators compare it with a clock."""
 
     def to_bytes(self) -> bytes:
-        """The body, which is signed."""
+        """Returns the canonical bytes that the operator signs."""
         return json_bytes(
             {
                 "community": self.community,
@@ -50,7 +50,7 @@ class OperatorCertificate:
 
 
 def read_certificate(body: bytes) -> OperatorCertificate:
-    """Raises :class:`ProtocolError` for anything else than a certificate."""
+    """Parses a certificate. Raises :class:`ProtocolError` if it is malformed or too large."""
     if len(body) > CERTIFICATE_BYTES:
         raise ProtocolError(f"a certificate may have at most {CERTIFICATE_BYTES} bytes, found {len(body)}")
     try:
@@ -80,10 +80,10 @@ class Certificates:
 
     def __init__(self) -> None:
         self._by_subject: dict[str, dict[str, OperatorCertificate]] = {}
-        """Then by operator, in the order of their first certificates."""
+        """Newest certificate by subject and then by operator, in the order of the operators' first certificates."""
 
     def __iter__(self) -> Iterator[tuple[str, OperatorCertificate]]:
-        """Each with the key of its operator."""
+        """Yields each certificate with the key of its operator."""
         for found in self._by_subject.values():
             yield from found.items()
 
@@ -91,7 +91,7 @@ class Certificates:
         return self._by_subject.get(subject, {}).get(operator)
 
     def add(self, operator: str, certificate: OperatorCertificate) -> bool:
-        """Whether it is newer than what was known."""
+        """Stores a certificate if its serial number is higher than the known one, and returns whether it was."""
         known = self.newest(operator, certificate.subject)
         if known is not None and known.serial >= certificate.serial:
             return False
@@ -113,6 +113,6 @@ class Certificates:
         return ""
 
     def next_end_unix_s(self, now_unix_s: float) -> float:
-        """When the next certificate ends; infinity = none will."""
+        """Returns the time at which the next certificate expires, or infinity if none will."""
         ends = (certificate.until_unix_s for _, certificate in self if certificate.until_unix_s > now_unix_s)
         return min(ends, default=float("inf"))

@@ -1,9 +1,8 @@
-"""What a PNode states about each step that it has computed.
+"""Receipts of pipeline-parallel training: a PNode's signed account of each step that it has computed.
 
-An account names everything that entered and left the PNode in the step, most of it by hashes: the rows and tensors that it received,
-the tensors that it sent, and the states after the step. It names the account before it, so one signature covers all earlier steps. A
-tensor that went from one PNode to another is in the accounts of both. So whoever has these data can compute the step again, and needs
-nobody's word for what the PNode was given.
+An account names all inputs and outputs of the PNode in the step, mostly by hash: the examples and tensors received, the tensors sent, and
+the states after the step. Accounts form a hash chain, so one signature covers all earlier steps. A tensor sent between two PNodes is in the
+accounts of both. So anybody who has these data can recompute the step without trusting a claim about the PNode's inputs.
 """
 
 from __future__ import annotations
@@ -21,19 +20,19 @@ from dcnr.model.network import Segment
 from dcnr.protocol.frames import Direction
 
 RECEIPT = "receipt"
-"""The purpose of the signature."""
+"""Signature purpose (domain separator) of a receipt."""
 
 STORED = "stored state"
-"""The purpose of the signature of a :class:`StoredStateClaim`."""
+"""Signature purpose (domain separator) of a :class:`StoredStateClaim`."""
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 Way = tuple[int, Direction]
-"""An edge, and whether activations or gradients are sent along it."""
+"""Edge of the model with a direction: forward for activations, backward for gradients."""
 
 
 def ways(peer: PeerId, segments: tuple[Segment, ...]) -> tuple[set[Way], set[Way]]:
-    """What a host receives from others in a microbatch, and what it sends to them."""
+    """Returns the directed edges along which a host receives from other PNodes in a microbatch, and those along which it sends."""
     enters = {edge: segment.host for segment in segments for edge in segment.in_edges}
     leaves = {edge: segment.host for segment in segments for edge in segment.out_edges}
     received: set[Way] = set()
@@ -49,7 +48,7 @@ def ways(peer: PeerId, segments: tuple[Segment, ...]) -> tuple[set[Way], set[Way
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Account:
-    """One step of one host. ``received`` and ``sent`` have a hash for each microbatch."""
+    """Inputs and results of one step on one host: the body of a receipt. ``received`` and ``sent`` have a hash per microbatch."""
 
     session: SessionId
     peer: PeerId
@@ -57,7 +56,7 @@ class Account:
     instance: Instance
     step: int
     grad_scale: float
-    """The clipping factor that the owner has given."""
+    """Gradient clipping factor that the session's owner has sent."""
     states: Mapping[VNodeId, Sha256]
     """Hash of the state object of each VNode that the step has updated."""
     received: Mapping[Way, tuple[Sha256, ...]]
@@ -65,24 +64,24 @@ class Account:
     previous: Sha256 = Sha256("")
     """Hash of the account of the step before; empty for the first one after a placement."""
     audit: SessionId = SessionId("")
-    """The audit for which the step was computed again; empty = the step itself."""
+    """Id of the audit that recomputed the step; empty for the original training step."""
     numeric_class: str = ""
-    """That of the PNode. Only machines of one class compute the same bits."""
+    """Numeric class of the PNode. Only machines of one class compute the same bits."""
     record: Sha256 = Sha256("")
-    """Of the session's record in the ticket, which has the recipe."""
+    """Hash of the session's record in the ticket, which includes the recipe."""
     given: Mapping[VNodeId, Sha256] = field(default_factory=dict)
     """State objects of the ticket that this step has read: all in the first step after a placement, later only those that are never
     updated. Empty hash = the state follows from the seed."""
     rows: Mapping[str, tuple[Sha256, ...]] = field(default_factory=dict)
-    """By column of the dataset: the rows of each microbatch."""
+    """Hash of each microbatch's examples, by dataset column."""
     valid_targets: Mapping[VNodeId, int] = field(default_factory=dict)
-    """For each cost: the number of valid targets in the complete step, as the owner has given it."""
+    """Number of valid targets in the whole step for each loss VNode, as sent by the owner."""
     squares: Mapping[VNodeId, float] = field(default_factory=dict)
-    """Squared norm of the gradient of each VNode, if the owner clips by that of all. Those that are not finite are missing."""
+    """Squared gradient norm of each VNode, if the owner clips by the global norm. Non-finite values are left out."""
     constant: Mapping[VNodeId, Sha256] = field(default_factory=dict)
     """Hash of the state object of each VNode that is never updated."""
     losses: Mapping[VNodeId, tuple[str, ...]] = field(default_factory=dict)
-    """For each cost: the loss of each microbatch, as ``float.hex`` writes it."""
+    """Loss of each microbatch for each loss VNode, in ``float.hex`` format."""
     not_finite: frozenset[VNodeId] = frozenset()
     """VNodes whose gradients or new weights are not finite."""
 
@@ -123,12 +122,12 @@ class Account:
 
     @property
     def result(self) -> tuple[object, ...]:
-        """Everything that follows from the rest. Two computations of a step on the same inputs must agree in it."""
+        """Outputs of the step, which must be equal in any two computations on the same inputs."""
         return self.after, self.sent, self.squares, self.losses, self.not_finite
 
     @staticmethod
     def from_bytes(data: bytes) -> Account:
-        """Raises :class:`ProtocolError` if it is malformed, or cannot be written again."""
+        """Parses an account. Raises :class:`ProtocolError` if it is malformed or cannot be serialized again."""
         try:
             value = json.loads(data.decode())
             boot, nonce = value["incarnation"]
@@ -165,7 +164,7 @@ class Account:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredStateClaim:
-    """The statement of a host that it has stored this state. The account of the step must name the same hash."""
+    """A host's claim that it has stored this state of a VNode. The account of the step must name the same hash."""
 
     session: SessionId
     instance: Instance
@@ -178,7 +177,7 @@ class StoredStateClaim:
 
     @staticmethod
     def from_bytes(data: bytes) -> StoredStateClaim:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses a claim. Raises :class:`ProtocolError` if it is malformed."""
         try:
             session, instance, step, vnode, sha256 = json.loads(data)
             return StoredStateClaim(
@@ -206,7 +205,7 @@ def _mapped(value: Iterable[Any]) -> dict[Way, tuple[Sha256, ...]]:
 @dataclass(slots=True, kw_only=True)
 class _PendingAccount:
     closed: int = 0
-    """Parts of microbatches whose last task has ended."""
+    """Number of (segment, microbatch) pairs whose last task has ended."""
     grad_scale: float = 1.0
     states: dict[VNodeId, Sha256] = field(default_factory=dict)
     received: dict[Way, dict[int, Sha256]] = field(default_factory=dict)
@@ -219,7 +218,7 @@ class _PendingAccount:
 
 
 class Bookkeeper:
-    """Collects what a host does, and makes the account of each step when the step is complete there."""
+    """Records a host's inputs and results, and builds the :class:`Account` of each step once the step is complete on that host."""
 
     def __init__(
         self,
@@ -236,8 +235,8 @@ class Bookkeeper:
         record: Sha256,
         given: Mapping[VNodeId, Sha256],
     ) -> None:
-        """``parts``: segments times microbatches of a step. ``updated``: the VNodes that every step updates. ``audit``: empty = none.
-        ``given``: the state objects of the ticket."""
+        """Starts recording after ``base_step``. ``parts``: segments times microbatches of a step. ``updated``: VNodes that every step
+        updates. ``audit``: empty unless recomputing for an audit. ``given``: state hashes in the ticket."""
         self._session = session
         self._peer = peer
         self._incarnation = incarnation
@@ -254,7 +253,7 @@ class Bookkeeper:
         self._steps: dict[int, _PendingAccount] = {}
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
-        """The state of a VNode that is never updated."""
+        """Records the state hash of a VNode that is never updated."""
         self._constant[vnode] = sha256
 
     def received(self, way: Way, step: int, microbatch: int, sha256: Sha256) -> None:
@@ -272,7 +271,7 @@ class Bookkeeper:
             found.rows.setdefault(column, {})[microbatch] = sha256
 
     def closed(self, step: int) -> None:
-        """A segment has done its last task for a microbatch."""
+        """Records that a segment has finished its last task for a microbatch."""
         self._of(step).closed += 1
 
     def loss(self, step: int, microbatch: int, cost: VNodeId, loss: float) -> None:
@@ -296,7 +295,7 @@ class Bookkeeper:
         found.not_finite.update(not_finite)
 
     def complete(self) -> list[Account]:
-        """The accounts of the steps that have become complete, in their order."""
+        """Returns the accounts of the steps that have become complete since the last call, in order."""
         made = []
         while (step := self._steps.get(self._next)) is not None:
             if step.closed < self._parts or step.states.keys() != self._updated:
@@ -335,5 +334,5 @@ class Bookkeeper:
 
 
 def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:
-    """In the order of microbatches."""
+    """Turns each mapping by microbatch number into a tuple in microbatch order."""
     return {key: tuple(value for _, value in sorted(found.items())) for key, found in values.items()}

@@ -1,4 +1,4 @@
-"""Which steps of a session can be recomputed, what is needed for that, and what follows from the result."""
+"""Logic of ``dcnr session verify``: chooses the steps to recompute, and compares the recomputed states with the checkpoints."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dcnr.session.log import PLACING, Entry, Spot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecomputationPlan:
-    """Recompute from the commit of ``base_step`` (0 = init) and compare at ``commits``, the last of which ends it."""
+    """Steps to recompute: from the checkpoint of ``base_step`` (0 = initial weights) to the last of ``commits``, comparing at each."""
 
     base_step: int
     commits: tuple[int, ...]
@@ -71,15 +71,15 @@ class RecordedSteps:
     record: bytes
     definition: bytes
     numeric_class: str
-    """The class that computed the steps; another one could compute other bits."""
+    """Numeric class that computed the steps; another one could compute other bits."""
     threads: int
     portable: bool
-    """Whether it was measured with the portable settings."""
+    """Whether the numeric class uses the portable kernels."""
     base_step: int
     base_objects: Mapping[str, bytes]
-    """VNode to the bytes of its state object. With ``base_step`` 0: the weights of ``--init-from``, if there are any."""
+    """Serialized state of each VNode at ``base_step``. With ``base_step`` 0: the weights of ``--init-from``, if there are any."""
     states: Mapping[int, Mapping[str, str]]
-    """Step of a commit to VNode to sha256."""
+    """Recorded sha256 of each state, by checkpoint step and VNode."""
     losses: Mapping[int, float]
 
     @property
@@ -89,7 +89,7 @@ class RecordedSteps:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecomputationVerdict:
-    """Both hashes cover every VNode's state object at every commit of the range."""
+    """Result of recomputing a session's steps. Both hashes cover every VNode's state at every checkpoint of the range."""
 
     session: str
     base_step: int

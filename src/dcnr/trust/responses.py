@@ -1,7 +1,7 @@
-"""What a PNode states about an answer to a question, and the evidence of a wrong one.
+"""Receipts of inference: a replica's signed statement about a response, and the evidence of a wrong response.
 
-Each token follows from the text before it, the settings and the weights, wherever the serving class is the same. So another PNode can
-compute all tokens of an answer at once, each after those that the answer has before it. The first difference is a wrong token.
+Within a serving class, each token is determined by the preceding tokens, the sampling settings and the weights. So another PNode can
+recompute all tokens of a response at once, by teacher forcing. The first difference is a wrong token.
 """
 
 from __future__ import annotations
@@ -22,42 +22,42 @@ from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
 
 ANSWER = "answer"
-"""The purpose of the signature of a receipt."""
+"""Signature purpose (domain separator) of a :class:`ResponseReceipt`."""
 
 
 def served_id(
     network: str, rewrites: Iterable[str], states: Mapping[VNodeId, Sha256], precision: str, source: str = ""
 ) -> str:
-    """Digest of everything that decides about the answers of a model. ``network``: the id of its definition. ``source``: identifies the
-    session or release; empty in evidence of version 0.2.0."""
+    """Returns a digest of everything that determines a served model's responses. ``network``: id of the model's definition. ``source``:
+    identifies the session or release; empty in evidence of version 0.2.0."""
     parts = [network, list(rewrites), dict(states), precision]
     return hashlib.sha256(json_bytes([*parts, source] if source else parts)).hexdigest()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResponseReceipt:
-    """``tokens``: what the PNode has drawn after ``prompt``."""
+    """A replica's statement that it sampled ``tokens`` after ``prompt`` with these weights and settings."""
 
     peer: PeerId
     serving: str
-    """See :func:`served_id`."""
+    """Digest of the served model, from :func:`served_id`."""
     serving_class: str
     vocabulary: int
-    """Number of tokens that could be drawn; 0 = all that the model has."""
+    """Number of token ids that could be sampled; 0 = the model's whole vocabulary."""
     prompt: tuple[int, ...]
     given: int
-    """So many tokens at its end are the beginning of the answer, by other PNodes."""
+    """Number of tokens at the end of ``prompt`` that other replicas had already generated for this response."""
     sampling: Sampling
     tokens: tuple[int, ...]
     audit: Sha256 = Sha256("")
-    """The answer that was computed again, with another PNode's tokens in the text before each of these; empty = the answer itself."""
+    """Id of the audited receipt, whose tokens were teacher-forced to sample ``tokens``; empty for an original response."""
     min_tokens: int = 0
     suppressed: tuple[int, ...] = ()
-    """Tokens that could not be drawn before the answer had ``min_tokens``."""
+    """Tokens that could not be sampled before the response had ``min_tokens``."""
 
     @staticmethod
     def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> ResponseReceipt:
-        """What a PNode has to sign about its answer to a request."""
+        """Builds the receipt that a PNode signs for its response to the request ``ask``."""
         return ResponseReceipt(
             peer=peer,
             serving=ask.serving,
@@ -79,7 +79,7 @@ class ResponseReceipt:
 
     @staticmethod
     def from_bytes(data: bytes) -> ResponseReceipt:
-        """Raises :class:`ProtocolError` if it is malformed, or cannot be written again."""
+        """Parses a receipt. Raises :class:`ProtocolError` if it is malformed or not in canonical form."""
         try:
             value = json.loads(data.decode())
             receipt = ResponseReceipt(
@@ -107,7 +107,7 @@ class ResponseReceipt:
 
     @property
     def question(self) -> Ask:
-        """Whose given tokens are to be drawn again."""
+        """Inference request with which an auditor samples the tokens of this response again."""
         given = self.given + len(self.tokens)
         return Ask(
             serving=self.serving,
@@ -121,7 +121,7 @@ class ResponseReceipt:
         )
 
     def check(self, signed: Signed, verify: Verify) -> None:
-        """Raises :class:`ProtocolError` if it is not this receipt that the PNode has signed."""
+        """Raises :class:`ProtocolError` unless ``signed`` is this receipt with a valid signature of its PNode."""
         if (
             signed.body != self.to_bytes()
             or not may_have(self.peer, signed.key)
@@ -131,35 +131,35 @@ class ResponseReceipt:
 
 
 def _number(value: Any) -> Any:
-    """Raises ``ValueError`` if it is none."""
+    """Returns ``value`` if it is an int or a float, and raises ``ValueError`` otherwise."""
     if type(value) not in (int, float):
         raise ValueError(f"expected a number, found {str(value)[:100]!r}")
     return value
 
 
 def first_wrong(claimed: ResponseReceipt, computed: ResponseReceipt) -> int:
-    """The place of the first token that another PNode has drawn otherwise; -1 = none."""
+    """Returns the index of the first token in which two receipts differ, or -1."""
     pairs = enumerate(zip(claimed.tokens, computed.tokens, strict=True))
     return next((place for place, (ours, theirs) in pairs if ours != theirs), -1)
 
 
 @dataclass(frozen=True, kw_only=True)
 class WrongResponse:
-    """The evidence. Whoever has the weights can draw the tokens again."""
+    """Evidence of a wrong inference response. Anybody who has the weights can sample the tokens again."""
 
     receipt: Signed
-    """Of the PNode that has answered."""
+    """Signed receipt of the accused replica."""
     auditors: tuple[Signed, ...]
-    """Of those that have drawn other tokens."""
+    """Signed receipts of the auditors that sampled different tokens."""
     definition: bytes
     rewrites: tuple[str, ...]
     precision: str
     states: Mapping[VNodeId, Sha256]
-    """The weights. Their hashes follow from what the PNode has signed (:func:`served_id`)."""
+    """Hash of each VNode's weights. The PNode's signature covers them through :func:`served_id`."""
     objects: tuple[Sha256, ...] = ()
-    """Those of them that are stored, in the order of a file; none = they are too large."""
+    """Hashes of the stored weights, in their order in an evidence file; empty if the weights are too large to store."""
     source: str = ""
-    """See :func:`served_id`."""
+    """Session or release from which the weights come, as passed to :func:`served_id`."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -177,7 +177,7 @@ class WrongResponse:
 
     @staticmethod
     def from_json(value: Any) -> WrongResponse:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses the evidence. Raises :class:`ProtocolError` if it is malformed."""
         try:
             return WrongResponse(
                 receipt=signed_from_json(value["answer"]),
@@ -194,21 +194,21 @@ class WrongResponse:
 
     @cached_property
     def answer(self) -> ResponseReceipt:
-        """What the accused PNode has signed."""
+        """Parsed receipt of the accused PNode."""
         return ResponseReceipt.from_bytes(self.receipt.body)
 
     @cached_property
     def others(self) -> tuple[ResponseReceipt, ...]:
-        """What its auditors have signed."""
+        """Parsed receipts of the auditors."""
         return tuple(ResponseReceipt.from_bytes(receipt.body) for receipt in self.auditors)
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:
-        """The objects from which the answer can be computed."""
+        """Hashes of all objects needed to recompute the response."""
         return tuple(sorted(set(self.states.values())))
 
     def check(self, verify: Verify) -> None:
-        """Raises :class:`ProtocolError` if a signature is wrong, or if something does not belong to the same answer."""
+        """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part belongs to another response."""
         answer, name = self.answer, f"PNode {self.answer.peer[:12]}"
         answer.check(self.receipt, verify)
         if answer.audit:

@@ -14,17 +14,17 @@ from dcnr.ids import PeerId
 from dcnr.protocol.base import Signed
 
 Verify = Callable[[bytes, bytes, bytes], bool]
-"""Whether the Ed25519 signature fits: (public key, signature, data)."""
+"""Function that checks an Ed25519 signature, given (public key, signature, data)."""
 
 PEER_CHARACTERS = 40
-"""Of ids that follow from a key: 160 bits."""
+"""Length of a peer id that is derived from a key: 160 bits."""
 _RANDOM_CHARACTERS = 32
-"""Of the ids of homes of the first release."""
+"""Length of the random peer ids of the first release."""
 _HEXADECIMAL = frozenset("0123456789abcdef")
 
 
 class Signer(Protocol):
-    """A private key. Ed25519 signatures are a function of key and data, so machines may sign."""
+    """A private key. Ed25519 signatures are deterministic, so pure state machines may sign."""
 
     @property
     def key(self) -> bytes:
@@ -44,7 +44,7 @@ def is_hexadecimal(text: str, characters: int) -> bool:
 
 
 def is_peer_id(text: str) -> bool:
-    """Whether a text has the form of an id."""
+    """Whether a text has the form of a peer id."""
     return is_hexadecimal(text, PEER_CHARACTERS) or is_hexadecimal(text, _RANDOM_CHARACTERS)
 
 

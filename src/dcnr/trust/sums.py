@@ -1,7 +1,6 @@
-"""What a contributor states about a sum of gradients, and the evidence of a wrong one.
+"""Receipts of data-parallel training: a contributor's signed statement about its sum of gradients, and the evidence of a wrong sum.
 
-A sum follows from the weights and the rows of its microbatches, wherever the numeric class is the same. So another PNode can compute it
-again, and the two are either equal or one is wrong.
+Within a numeric class, a sum is determined by the weights and the microbatches. So another PNode can recompute it bit for bit.
 """
 
 from __future__ import annotations
@@ -23,39 +22,39 @@ from dcnr.session.record import Record
 from dcnr.trust.signatures import Verify, is_hexadecimal, is_signed, may_have
 
 SUM = "sum"
-"""The purpose of the signature of a receipt."""
+"""Signature purpose (domain separator) of a :class:`SumReceipt`."""
 _LARGEST = 1e300
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SumReceipt:
-    """What has entered a sum, and what it is."""
+    """A contributor's statement of the inputs and results of its sum of gradients in one step."""
 
     peer: PeerId
     session: SessionId
     step: int
     version: str
-    """Of the weights."""
+    """Version hash of the weights with which the gradients were computed."""
     numeric_class: str
     microbatches: Ranges
-    """Ascending, and so is what is given for each of them."""
+    """Numbers of the summed microbatches, ascending. The per-microbatch fields have the same order."""
     valid_targets: tuple[int, ...]
-    """For each cost, of the whole step."""
+    """Number of valid targets in the whole step, for each loss VNode."""
     rows: tuple[tuple[Sha256, ...], ...]
-    """For each microbatch, the hash of each column."""
+    """Hash of the examples, by microbatch and dataset column."""
     losses: tuple[tuple[float, ...], ...]
-    """For each microbatch, that of each cost."""
+    """Loss by microbatch and loss VNode."""
     squares: tuple[tuple[float, ...], ...]
     """For each microbatch, the sums of squares of the activations that the model measures."""
     digests: tuple[Sha256, ...]
-    """For each slice, the hash of its numbers, however they are coded."""
+    """Hash of the quantized gradients in each shard, independent of their encoding."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(asdict(self))
 
     @staticmethod
     def from_bytes(data: bytes) -> SumReceipt:
-        """Raises :class:`ProtocolError` if it is malformed, or cannot be written again."""
+        """Parses a receipt. Raises :class:`ProtocolError` if it is malformed or not in canonical form."""
         try:
             value = json.loads(data.decode())
             receipt = SumReceipt(
@@ -82,7 +81,7 @@ class SumReceipt:
 
     @staticmethod
     def open(signed: Signed, verify: Verify) -> SumReceipt:
-        """Raises :class:`ProtocolError` unless it is a receipt that its PNode has signed."""
+        """Parses a signed receipt. Raises :class:`ProtocolError` unless the PNode that it names has signed it."""
         receipt = SumReceipt.from_bytes(signed.body)
         if not may_have(receipt.peer, signed.key) or not is_signed(signed, SUM, verify):
             raise ProtocolError(f"PNode {receipt.peer[:12]} has not signed this sum")
@@ -90,7 +89,7 @@ class SumReceipt:
 
     @property
     def task(self) -> tuple[Any, ...]:
-        """Equal for all who were told to compute the same."""
+        """Identity of the computation, equal for all PNodes that were assigned the same sum."""
         return self.session, self.step, self.version, self.numeric_class, self.microbatches, self.valid_targets
 
     @property
@@ -99,7 +98,7 @@ class SumReceipt:
 
 
 def signable(squares: Iterable[float]) -> tuple[float, ...]:
-    """JSON has no infinity and no NaN."""
+    """Replaces infinity and NaN, which JSON lacks, with a large finite number."""
     return tuple(square if square < _LARGEST else _LARGEST for square in squares)
 
 
@@ -111,22 +110,22 @@ def _sha256(value: Any) -> Sha256:
 
 @dataclass(frozen=True, kw_only=True)
 class WrongSum:
-    """The evidence. Whoever has its objects can compute the sum again."""
+    """Evidence of a wrong sum of gradients. Anybody who has its objects can recompute the sum."""
 
     receipt: Signed
-    """Of the contributor."""
+    """Signed receipt of the accused contributor."""
     auditors: tuple[Signed, ...]
-    """Of those that have got another result."""
+    """Signed receipts of the auditors that got a different result."""
     record: bytes
     definition: bytes
     portable: bool
     """Whether the numeric class has the portable kernels."""
     weights: tuple[Sha256, ...] = ()
-    """The slices of the weights. Whether they have the version that the PNode has signed shows when they are loaded."""
+    """Hashes of the weight shards. Loading them shows whether they have the version that the PNode has signed."""
     behind: int = 0
-    """1 = they are from before the update of the previous step, which is enough with a delay."""
+    """1 if ``weights`` predate the update of the previous step, which suffices with ``--delay 1``; otherwise 0."""
     objects: tuple[Sha256, ...] = ()
-    """The weights and the rows, in the order of a file; none = they could not be stored."""
+    """Hashes of the stored weights and examples, in their order in an evidence file; empty if they could not be stored."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -144,7 +143,7 @@ class WrongSum:
 
     @staticmethod
     def from_json(value: Any) -> WrongSum:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parses the evidence. Raises :class:`ProtocolError` if it is malformed."""
         try:
             return WrongSum(
                 receipt=signed_from_json(value["sum"]),
@@ -161,25 +160,25 @@ class WrongSum:
 
     @cached_property
     def account(self) -> SumReceipt:
-        """What the accused PNode has signed."""
+        """Parsed receipt of the accused PNode."""
         return SumReceipt.from_bytes(self.receipt.body)
 
     @cached_property
     def others(self) -> tuple[SumReceipt, ...]:
-        """What its auditors have signed."""
+        """Parsed receipts of the auditors."""
         return tuple(SumReceipt.from_bytes(receipt.body) for receipt in self.auditors)
 
     @property
     def inputs(self) -> tuple[Sha256, ...]:
-        """The objects from which the sum can be computed."""
+        """Hashes of all objects needed to recompute the sum."""
         return tuple(sorted({*self.weights, *(sha256 for columns in self.account.rows for sha256 in columns)}))
 
     def given_otherwise(self) -> str:
-        """What the PNode says that it has got other than its auditors; '' = nothing."""
+        """Describes an input in which the receipts of the PNode and its auditors differ; '' = none."""
         return "other rows" if any(other.rows != self.account.rows for other in self.others) else ""
 
     def check(self, verify: Verify) -> None:
-        """Raises :class:`ProtocolError` if a signature is wrong, or if something does not belong to the same sum."""
+        """Verifies the evidence. Raises :class:`ProtocolError` if a signature is wrong, or if a part does not belong to the same sum."""
         claimed = SumReceipt.open(self.receipt, verify)
         for other in (SumReceipt.open(signed, verify) for signed in self.auditors):
             if other.task != claimed.task or other.peer == claimed.peer:

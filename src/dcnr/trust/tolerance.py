@@ -1,4 +1,4 @@
-"""How far honest results of two numeric classes may be from each other."""
+"""Tolerances for comparing honest results of two numeric classes, which round differently."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from dcnr.model.node_type import compute_dtype
 from dcnr.protocol.frames import Direction
 
 SKETCH = 32
-"""Numbers of the sketch of a difference (:class:`~dcnr.protocol.messages.Deviation`). Its norm is that of the difference, give or take
-an eighth."""
+"""Length of the sketch of a difference (:class:`~dcnr.protocol.messages.Deviation`). It preserves the norm to about an eighth."""
 
 TOLERANCES = {"float64": 2e-14, "float32": 5e-6, "bfloat16": 0.2}
-"""At least eight times the largest difference between kernels that ``dcnr bench tolerance`` has measured. In bfloat16 other kernels may
-also round at other places, so this is more than twice the complete rounding error."""
+"""Tolerated relative error by dtype: at least eight times the largest difference between kernels that ``dcnr bench tolerance`` has
+measured. In bfloat16 kernels may also round at other places, so this is more than twice the complete rounding error."""
 SUMMED = 2048
-"""The longest sums in these measurements. The number of layers makes no difference."""
+"""Number of terms in the longest sums with which :data:`TOLERANCES` were measured. The number of layers makes no difference."""
 
 
 def tolerance(network: Network, segment: Segment, direction: Direction, loss: float) -> float:

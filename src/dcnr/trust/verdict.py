@@ -1,4 +1,4 @@
-"""What follows from computing a PNode's steps again."""
+"""Rules that turn the results of auditors, who recompute a PNode's steps, into a verdict."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Finding = TypeVar("Finding")
 
 PASSED, FAILED, WITHHELD, UNAUDITED = "passed", "failed", "withheld", "unaudited"
 CONSISTENT = "consistent"
-"""An auditor of another numeric class has found no more than differences of rounding. That vets nobody."""
+"""Verdict when an auditor of another numeric class found only rounding differences. It does not count as a passed audit."""
 
 TRAFFIC, BEHIND, BUSY, NOBODY = "traffic", "behind", "busy", "nobody"
 UNTRUSTED, UNDECIDED, GONE = "untrusted", "undecided", "gone"
@@ -32,31 +32,29 @@ OBSTACLES: Mapping[str, str] = {
     UNDECIDED: "auditors were lost or too slow, did not get the data, or disagreed with each other",
     GONE: "the states from before them were lost, so nobody could compute them again",
 }
-"""Why steps could not be audited although they had been drawn."""
+"""Reasons why steps were not audited although they had been drawn, with their descriptions for users."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditorOutcome:
-    """What one auditor has found. ``accounts``: one per step, up to the first one whose result differs; if it could not compute
-    them there is a ``reason``."""
+    """One auditor's report: an account per step, up to the first that differs, or the ``reason`` why it could not compute them."""
 
     auditor: PeerId
     accounts: tuple[Account, ...] = ()
     receipts: tuple[Signed, ...] = ()
     reason: str = ""
     withheld: bool = False
-    """The audited PNode has not handed over what it had received."""
+    """Whether the audited PNode failed to hand over the tensors that it had received."""
     gone: bool = False
-    """Nobody has handed over the states from before the first step."""
+    """Whether no peer could supply the states from before the first audited step."""
     late: bool = False
-    """The auditor took too long. It may be slow on purpose, or the audited PNode hands over its tensors too slowly."""
+    """Whether the auditor timed out. It may be slow on purpose, or the audited PNode may hand over its tensors too slowly."""
     audit: SessionId = SessionId("")
-    """Below this session, the auditor has stored what had entered the first step with a difference."""
+    """Session id under which the auditor has stored the inputs of the first step that differs."""
     stored: Mapping[Sha256, int] = field(default_factory=dict)
-    """These objects, with their bytes."""
+    """Size in bytes of each input object that the auditor has stored, by hash."""
     deviations: tuple[Deviation, ...] = ()
-    """Of an auditor of another numeric class: how far each tensor that the audited PNode has sent is from its own, as a multiple of
-    the tolerance."""
+    """Distance of each tensor of the audited PNode from the auditor's own, in tolerances. Only set across numeric classes."""
 
 
 def verdict(
@@ -80,11 +78,11 @@ def decided(
     agree: Callable[[Finding, Finding], bool],
     is_trusted: Callable[[Finding], bool],
 ) -> str:
-    """What follows from the results of auditors: ``PASSED``, ``FAILED``, or '' if another one is needed. ``differs``: from the audited one.
+    """Applies the voting rule of audits. Returns ``PASSED``, ``FAILED``, or '' if another auditor is needed.
 
-    One auditor that finds no difference is enough to pass. After a difference, two auditors must agree with each other: if they
-    also agree with the audited PNode, it has passed and the third one was wrong; otherwise it has failed, if one of the two is
-    trusted. So neither a faulty auditor nor a liar among them can accuse anybody.
+    One auditor whose result does not differ from the audited PNode's is enough to pass. After a difference, two auditors must agree with
+    each other: if they also agree with the audited PNode, it has passed and the third one was wrong; otherwise it has failed, if one of the
+    two is trusted. So neither a faulty auditor nor a liar among them can accuse anybody.
     """
     wrong = [one for one in computed if differs(one)]
     if computed and len(computed) - len(wrong) >= min(2, len(computed)):
@@ -116,7 +114,7 @@ def _differs(claimed: Sequence[Account], outcome: AuditorOutcome) -> bool:
 
 
 def _agree(one: AuditorOutcome, other: AuditorOutcome) -> bool:
-    """Whether two auditors have found the same. Those of the audited class end at the first difference."""
+    """Whether two auditors have the same result. Auditors of the audited numeric class stop at the first step that differs."""
     if one.deviations:
         pairs = zip(one.deviations, other.deviations, strict=True)
         return all(dist(ours.sketch, theirs.sketch) <= 1 for ours, theirs in pairs)

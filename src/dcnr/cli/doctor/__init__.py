@@ -1,1 +1,1 @@
-"""``dcnr doctor``: what this machine can do, and what is wrong with it."""
+"""``dcnr doctor``: diagnostics of this machine's setup, numeric class and hardware."""

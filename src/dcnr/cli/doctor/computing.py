@@ -1,7 +1,6 @@
-"""``dcnr doctor --compute``: does this machine always compute the same? Faulty memory, overclocking and heat show as results that
-differ from time to time.
+"""``dcnr doctor --compute``: a stress test. Faulty memory, overclocking and heat show as results that occasionally differ.
 
-As the main module it is one of the computing processes, of which one runs on each core, so that the machine gets as warm as in training.
+As the main module it is a worker process. One runs on each core, so that the machine gets as warm as in training.
 """
 
 from __future__ import annotations
@@ -21,24 +20,24 @@ from dcnr.errors import ComputeError, DCNRError
 from dcnr.runtime.forks import FORK_SERVERS, PNODE, ChildProcess, can_fork
 
 _MEMORY_SHARE = 0.5
-"""Of the available memory: the rest is for the machine's owner."""
+"""Share of the available memory that is tested; the rest is left to the machine's owner."""
 _BLOCK_BYTES = 64 << 20
 _WRITING_SHARE = 0.25
-"""Of the time, for writing the memory. Reading it again at the end takes less."""
+"""Share of the test's duration for filling the memory. Reading it back at the end takes less."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreReport:
-    """What one process has found."""
+    """Results of the stress test's worker process on one core."""
 
     rounds: int
     kernels: dict[str, str]
-    """Name to sha256 of the first result."""
+    """Hash of each kernel's first result, by kernel name."""
     changed: dict[str, int] = field(default_factory=dict)
-    """How often a later result of a kernel was different."""
+    """Number of later results that differed from the first, by kernel name."""
     memory_bytes: int
     memory_changed: int
-    """How often a piece of memory had other bytes than were written."""
+    """Number of times that a block of memory was read back with other bytes than were written."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,12 +28,12 @@ ORCHESTRATOR_PORT = 50050
 PNODE_PORT = 50051
 LOOPBACK = ("localhost", "127.0.0.1")
 CLOCKS_APART_MOST_S = 120.0
-"""A larger difference is reported. Amazon's S3 refuses 15 minutes; synchronised clocks differ by less than a second."""
+"""Largest clock skew that is not reported. Amazon's S3 refuses 15 minutes; synchronized clocks differ by less than a second."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """One result. ``fix`` says how to fix a problem and is empty if there is none. ``fatal`` = nothing works without it."""
+    """Result of one diagnostic check. ``fix``: advice, empty if there is no problem. ``fatal``: nothing works until it is fixed."""
 
     name: str
     found: str
@@ -174,7 +174,7 @@ def check_clock(theirs: float, before: float, after: float) -> Check:
 
 
 def check_reachability() -> Iterator[Check]:
-    """How others reach the PNodes that run here, as these have found out."""
+    """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
     from dcnr.membership.reachability import UNREACHABLE
     from dcnr.roles.pnode_options import REACHABILITY
     from dcnr.system.home_lock import user_of
@@ -194,7 +194,7 @@ def check_reachability() -> Iterator[Check]:
 
 
 def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
-    """PNodes that could not connect to each other of late, with what each of them says."""
+    """Reports pairs of PNodes that recently failed to connect to each other, with the reason from each side."""
     reasons = {(node.descriptor.peer, other.peer): other.reason for node in nodes for other in node.unreachable}
     for pair in sorted({(min(pair), max(pair)) for pair in reasons}):
         said = [
@@ -226,7 +226,7 @@ def check_computing(minutes: float) -> Check:
 
 
 def _cores() -> int:
-    """Cores that this process may use."""
+    """Returns the number of cores that this process may use."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 

@@ -20,7 +20,7 @@ _CPU_KEYS = ("vendor_id", "cpu family", "model", "model name")
 
 
 def measure() -> dict[str, Any]:
-    """The CPU, its portable numeric class, and a sha256 for each kernel. Raises :class:`ComputeError`."""
+    """Returns this machine's CPU, its portable numeric class, and a sha256 of each kernel's result. Raises :class:`ComputeError`."""
     done = subprocess.run(
         [sys.executable, "-P", "-m", __name__],
         env=os.environ | variables(1, portable=True),
@@ -50,7 +50,7 @@ def read(file: Path) -> dict[str, Any]:
 
 
 def compare(here: dict[str, Any], there: dict[str, Any]) -> dict[str, Any]:
-    """Names of kernels with different results or in only one of the two, and of other differences of the class."""
+    """Compares two results of :func:`measure`: lists the kernels that differ or are in only one, and the class facts that differ."""
     names = sorted(here["kernels"].keys() | there["kernels"].keys())
     facts = sorted(set(here["class_facts"]) ^ set(there["class_facts"]))
     return {

@@ -1,8 +1,7 @@
-"""The recomputing process of ``dcnr trust check``: reads a file with evidence, prints one JSON line, ends. Its second argument is the number
-of threads with which an answer to a question is computed again.
+"""Child process of ``dcnr trust check``: recomputes the evidence in a file and prints one JSON line.
 
-It runs the same code as an auditor in the network (:class:`dcnr.pnode.pipeline.host.PipelineHost`), and plays the network itself. It is a separate
-process, because the number of threads changes bits and must be set before torch is loaded.
+It runs the same code as an auditor (:class:`~dcnr.pnode.pipeline.host.PipelineHost`), and stands in for the network itself. It is a separate
+process, because the number of threads (for an inference response, its second argument) changes bits and must be set before torch is loaded.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ NOBODY = PeerId("")
 
 
 class Rerun:
-    """Computes the step of some evidence again."""
+    """Recomputes the pipeline-parallel step of a piece of evidence, by driving a host with the recorded inputs."""
 
     def __init__(self, evidence: Evidence, objects: Mapping[Sha256, bytes]) -> None:
         from dcnr.compute.backend import TorchBackend
@@ -87,7 +86,7 @@ class Rerun:
         )
 
     def run(self) -> Account:
-        """Raises :class:`ComputeError` if the step cannot be computed from what the evidence says."""
+        """Computes the step and returns its account. Raises :class:`ComputeError` if the evidence does not suffice."""
         for microbatch in range(self._microbatches):
             self._begin(microbatch)
             while self._out or self._host.has_job():
@@ -149,7 +148,7 @@ class Rerun:
                 pass  # Reports of an ordinary step.
 
     def _rows(self, column: str) -> TensorRef:
-        """The rows of the current microbatch. The model's file says what they are."""
+        """Returns one column of the current microbatch's examples, with the dtype and shape that the model declares."""
         definition = self.network.definition
         costs = zip(definition.costs, self.network.cost_targets(), strict=True)
         specs = {entry.column: (entry.dtype, entry.shape) for entry in definition.inputs}
@@ -169,7 +168,7 @@ class Rerun:
 
 
 def differences(claimed: Account, computed: Account, network: Network) -> list[str]:
-    """What of a PNode's results is wrong, in words. Raises :class:`ComputeError` if they are of different VNodes."""
+    """Describes each result in which two accounts differ. Raises :class:`ComputeError` if they cover different VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
         raise ComputeError("the evidence names other VNodes than the PNode has signed")
     found = [f"the weights of VNode {v}" for v, sha256 in computed.after.items() if claimed.after.get(v) != sha256]
@@ -190,7 +189,7 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
 
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
-    """The tokens that this machine draws in place of those of an answer, if it has the same serving class."""
+    """Samples the tokens of a response again. Returns this machine's serving class and, if it is the replica's, the tokens."""
     from dcnr.compute import environment
 
     environment.prepare(threads)
@@ -236,7 +235,7 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
 
 
 def check(path: Path, threads: int) -> dict[str, object]:
-    """What computing the step again has shown."""
+    """Verifies the evidence file at ``path``, recomputes its step, sum or response, and returns the result to print."""
     opened, objects = from_file(path.read_bytes(), verify)
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):

@@ -20,7 +20,7 @@ from dcnr.trust.sums import WrongSum, signable
 
 
 class _Objects:
-    """Those of the evidence. Implements :class:`dcnr.runtime.ports.Objects`, and keeps nothing that is written."""
+    """Read-only :class:`dcnr.runtime.ports.Objects` over the objects of the evidence. Writes are hashed and discarded."""
 
     def __init__(self, objects: Mapping[Sha256, bytes]) -> None:
         self._objects = objects
@@ -33,8 +33,8 @@ class _Objects:
 
 
 def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[str, object]:
-    """The numeric class of this machine and, if it is that of the contributor, what is wrong. Raises :class:`ComputeError` if the sum cannot
-    be computed from the evidence."""
+    """Recomputes a sum of gradients. Returns this machine's numeric class and, if it is the contributor's, the differences. Raises
+    :class:`ComputeError` if the sum cannot be computed from the evidence."""
     from dcnr.compute.backend import TorchBackend
     from dcnr.compute.data_parallel.executor import ModelExecutor
 

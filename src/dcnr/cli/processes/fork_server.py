@@ -1,9 +1,8 @@
-"""A program that loads the code of orchestrators and PNodes once, and forks itself for each of them (:mod:`dcnr.runtime.forks`).
+"""Fork server: imports the code of orchestrators or PNodes once, and forks itself for each new process (:mod:`dcnr.runtime.forks`).
 
-``python -m dcnr.cli.processes.fork_server orchestrator``, ``pnode`` or ``portable-pnode``. Its standard input is a socket from which requests
-come. When that is closed, it ends, but not before it has loaded its code.
-
-It never has a second thread or a gRPC channel, because neither survives a fork.
+Started as ``python -m dcnr.cli.processes.fork_server orchestrator|pnode|portable-pnode``. Requests arrive on standard input, a socket. When
+that is closed, the server exits, but not before it has loaded its code. It never has a second thread or a gRPC channel, because neither
+survives a fork.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _PNODE = (
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    """``python -m MODULE ARGUMENTS`` with this environment, in this folder."""
+    """Request to fork a process that behaves like ``python -m MODULE ARGUMENTS`` with this environment and working folder."""
 
     module: str
     arguments: list[str]
@@ -69,7 +68,7 @@ def main() -> None:
             load_orchestrator()
         else:
             load_pnode(portable=sys.argv[1] == PORTABLE_PNODE)
-    # What libraries have read there.
+    # Variables that were set while loading, which libraries have already read.
     made = {name: value for name, value in os.environ.items() if before.get(name) != value}
     # Later collections would write into all these objects, and their memory would no longer be shared.
     gc.collect()
@@ -92,7 +91,7 @@ def load_orchestrator() -> None:
 
 
 def load_pnode(*, portable: bool) -> None:
-    """Raises :class:`DCNRError` if torch cannot be loaded in this way."""
+    """Preloads torch and the PNode's modules, and measures the numeric class. Raises :class:`DCNRError` if torch cannot be loaded so."""
     from dcnr.compute.environment import measure_kernels, prepare
 
     prepare(1, portable=portable)  # Before anything that imports numpy.
@@ -107,8 +106,7 @@ def _load(*modules: str) -> None:
 
 
 def _serve() -> tuple[_Request, socket.socket]:
-    """Fork for each request, and tell who asked the exit code. Returns in the forked processes only, with a socket by which they, too, can
-    ask."""
+    """Forks for each request, and reports exit codes to the requester. Returns only in a child, with a socket for its own requests."""
     control = socket.socket(fileno=os.dup(0))
     askers = [control]
     woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -131,7 +129,7 @@ def _serve() -> tuple[_Request, socket.socket]:
                 status, *standard = files
                 with asker.makefile("rb") as asked:
                     request = _Request(**json.loads(asked.read(*NUMBER.unpack(length))))
-            if not length or _is_closed(asker):  # Who asked may have been killed while this was loading.
+            if not length or _is_closed(asker):  # The requester may have been killed while this was loading.
                 if asker is control:
                     os._exit(0)
                 askers.remove(asker)
@@ -166,7 +164,7 @@ def _serve() -> tuple[_Request, socket.socket]:
 
 
 def _is_closed(control: socket.socket) -> bool:
-    """Nobody sends more before he has an answer."""
+    """Whether the requester has closed its socket. Peeking suffices, because it sends nothing more before it has a reply."""
     try:
         return not control.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:
@@ -179,7 +177,7 @@ def _reap(statuses: dict[int, int]) -> None:
         if child == 0:
             return
         status = statuses.pop(child)
-        with contextlib.suppress(BrokenPipeError):  # Nobody wants to know.
+        with contextlib.suppress(BrokenPipeError):  # The requester is gone.
             os.write(status, NUMBER.pack(os.waitstatus_to_exitcode(code)))
         os.close(status)
 

@@ -1,8 +1,6 @@
-"""Steps of a session or of some evidence, recomputed in a child process and compared bit by bit.
+"""Recomputes steps of a session or of evidence in a child process, because the thread count must be set before torch is loaded.
 
-:mod:`dcnr.trust.recomputation` chooses the commits and compares. Here, their data are collected from the network
-(:func:`collect`), and recomputed in a child process (:func:`recompute`), because the number of threads must be set before torch
-is loaded.
+:mod:`dcnr.trust.recomputation` chooses the checkpoints and compares bits; :func:`collect` fetches their data from the network.
 """
 
 from __future__ import annotations
@@ -34,11 +32,9 @@ if TYPE_CHECKING:
 def run_child(
     module: str, arguments: Sequence[object], threads: int, portable: bool, kernels: Mapping[str, str] | None = None
 ) -> Iterator[Any]:
-    """Run ``python -m MODULE ARGUMENTS`` as a numeric class needs it, and yield its JSON lines. Raises :class:`ComputeError` if it fails
-    or hangs.
-
-    ``kernels``: more variables, which are read while torch is loaded."""
-    # A server sets these variables itself. With them, it would not be the one of the PNodes of this process.
+    """Runs ``python -m MODULE ARGUMENTS`` with the settings of a numeric class, and yields its JSON lines. Raises :class:`ComputeError` if
+    it fails or hangs. ``kernels``: more environment variables, which are read while torch is loaded."""
+    # A fork server sets these variables itself. Passing them would select another server than that of this process's PNodes.
     loaded = None if kernels else computing(threads, portable)
     environment = os.environ | ({} if loaded is not None and can_fork() else variables(threads, portable))
     environment |= kernels or {}
@@ -65,7 +61,7 @@ def run_child(
 
 
 def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[str]) -> None:
-    """Nobody knows how long the child computes, so only an idle one hangs. It may wait for rows as long as a transfer takes."""
+    """Kills the child if it stays idle, since its compute time is unknown. It may wait for examples as long as a transfer takes."""
     limits = replace(
         LIMITS, worker_idle_s=LIMITS.transfer_timeout_s + LIMITS.worker_idle_s, worker_first_result_s=math.inf
     )
@@ -114,11 +110,11 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
 
 
 def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, bool]:
-    """Threads per worker of a class, and whether it is a portable one. If no machine of the class is connected: one
-    thread, the default of a PNode, and the session's own setting."""
+    """Returns the worker threads of a numeric class, and whether the class is portable. If no machine of the class is connected: one thread
+    (a PNode's default) and the session's own setting."""
     for offered in (node.capabilities for node in net.nodes()):
         if numeric_class in (offered.numeric_class, offered.contributing_class):
-            # Who contributes computes each microbatch with one thread.
+            # A data-parallel contributor computes each microbatch with one thread.
             threads = offered.threads if offered.numeric_class == numeric_class else 1
             return threads, any(fact.startswith("portable=") for fact in offered.class_facts)
     return 1, record.recipe.exact == "portable"

@@ -26,7 +26,7 @@ from dcnr.session.record import Record
 
 
 class NetworkRows:
-    """The rows of a session's dataset, fetched from the network a microbatch at a time."""
+    """The training examples of a session's dataset, fetched from the network a microbatch at a time."""
 
     def __init__(self, net: Client, session: str, record: Record, columns: Sequence[str]) -> None:
         self.total = record.rows_train
@@ -36,7 +36,7 @@ class NetworkRows:
         self._fetched: dict[str, np.ndarray[Any, Any]] = {}
 
     def take(self, column: str, rows: Sequence[int]) -> np.ndarray[Any, Any]:
-        """All columns of a row range are fetched at once and kept for the next call."""
+        """Returns one column of the given examples. All columns are fetched at once and cached for the next call."""
         if tuple(rows) != self._rows:
             self._fetched = self._fetch(tuple(rows))
             self._rows = tuple(rows)

@@ -1,4 +1,4 @@
-"""What is shown of a charter: its content, what a version changes, and what to do next."""
+"""Output of ``dcnr charter``: a charter's content, the changes of a version, and the user's next step."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def print_charter(draft: Draft) -> None:
 
 
 def _own_key() -> str:
-    """Empty if this person has none yet."""
+    """Returns the user's public key, or '' if there is none yet."""
     from dcnr.roles.process import client_key
 
     return open_identity().key.hex() if client_key().exists() else ""
@@ -82,7 +82,7 @@ def _settings(charter: Charter) -> dict[str, str]:
 
 
 def print_changes(draft: Draft) -> None:
-    """What the newest version changes, in one line each."""
+    """Prints the changes of the newest charter version, one per line."""
     newest = draft.newest
     if not newest.charter.previous:
         print_charter(draft)
@@ -98,7 +98,7 @@ def print_changes(draft: Draft) -> None:
 
 
 def _differences(old: Charter, new: Charter) -> Iterator[str]:
-    """What a new version changes, in words."""
+    """Yields a description of each difference between two charter versions."""
     for field, word in LISTS.items():
         before: tuple[str, ...] | None = getattr(old, field)
         after: tuple[str, ...] | None = getattr(new, field)
@@ -121,7 +121,7 @@ def _differences(old: Charter, new: Charter) -> Iterator[str]:
 
 
 def say_next(draft: Draft, path: Path) -> None:
-    """What to do with a charter file."""
+    """Prints the user's next step with a charter file: collect signatures, found the community, or publish."""
     file = shlex.quote(str(path))
     charter = draft.newest.charter
     if charter.threshold == len(charter.keys) > 1:

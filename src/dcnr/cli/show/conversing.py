@@ -1,4 +1,4 @@
-"""Shows a conversation, and reads what a person says."""
+"""Terminal interface of ``dcnr chat``: reads the user's messages and streams the responses."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from dcnr.protocol.inference import LENGTH
 from dcnr.runtime.terminal import strip_controls
 
 STOPPED = "stopped"
-"""Why an answer ended, beside those of :mod:`dcnr.protocol.inference`: the person has stopped it."""
+"""Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.inference`."""
 
 
 class Terminal:
-    """Reads questions and shows answers. Questions can also come from a pipe."""
+    """Chat loop that reads messages from a terminal or a pipe, and prints the responses."""
 
     def __init__(self, loop: LoopThread, conversation: Conversation) -> None:
         self._loop = loop
@@ -35,7 +35,7 @@ class Terminal:
             import readline  # noqa: F401
 
     def talk(self) -> None:
-        """Until the questions end."""
+        """Responds to messages until the input ends or Ctrl-C is pressed twice."""
         interrupted = False
         while True:
             try:
@@ -54,7 +54,7 @@ class Terminal:
                 warn("\n(Ctrl-C again ends, as Ctrl-D does)")
 
     def _read(self) -> str | None:
-        """``None`` = there are no more."""
+        """Reads the user's next message; ``None`` at the end of the input."""
         if not self._person:
             return sys.stdin.readline() or None
         try:
@@ -64,7 +64,7 @@ class Terminal:
             return None
 
     def _answer(self, question: str) -> bool:
-        """Show the answer while it comes. Returns whether the person has stopped it."""
+        """Streams the response to a message. Returns whether the user has interrupted it."""
         forgotten, shown = self._conversation.forgotten, _StreamedResponse()
         try:
             with ExitStack() as waiting, closing(self._loop.iterate(self._conversation.ask(question))) as parts:
@@ -92,7 +92,7 @@ class Terminal:
 
 
 class _StreamedResponse:
-    """An answer on the screen."""
+    """A response that is being printed, with its token counts and timing."""
 
     def __init__(self) -> None:
         self.finish = ""
@@ -111,7 +111,7 @@ class _StreamedResponse:
         self.finish = part.finish
         self._strangers |= part.strangers
         self._text += strip_controls(part.text)
-        # Many answers begin or end with space, which only separates them from other messages in the prompt.
+        # Many responses begin or end with whitespace, which only separates them from other messages in the prompt.
         visible = self._text.strip()
         if len(visible) > self._written:
             sys.stdout.write(visible[self._written :])
@@ -120,12 +120,12 @@ class _StreamedResponse:
 
     @property
     def line_end(self) -> str:
-        """What an error needs before it."""
+        """Newline to print before an error message, if part of the response is on the screen."""
         return "\n" if self._written else ""
 
     @property
     def summary(self) -> str:
-        """Its length and speed, without the time before its first token."""
+        """Status line with the response's length and decode speed, which excludes the time to first token."""
         said = f"{self._tokens} token{'s' * (self._tokens != 1)}"
         if self._last_s > self._first_s:
             said += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
@@ -135,12 +135,12 @@ class _StreamedResponse:
 
 
 def _busy() -> AbstractContextManager[object]:
-    """Show that something is awaited, on a terminal."""
+    """Shows a spinner during the block, if standard error is a terminal."""
     if not sys.stderr.isatty():
         return nullcontext()
     return Console(stderr=True).status("")
 
 
 def _remark(text: str) -> None:
-    """On a terminal, it looks different from what the model says."""
+    """Prints a dimmed line on standard error, to set it apart from the model's text."""
     Console(stderr=True, highlight=False, markup=False, soft_wrap=True).print(text, style="dim")

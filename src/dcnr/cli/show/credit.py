@@ -29,7 +29,7 @@ def print_credits(credits: Iterable[Credit]) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifiedCredit:
-    """What follows from an exported file. ``entries``: the number of signed entries."""
+    """Credit recomputed from an exported ledger whose signatures are valid. ``entries``: the number of signed entries."""
 
     community: str
     entries: int
@@ -37,7 +37,7 @@ class VerifiedCredit:
 
 
 def read_export(content: bytes) -> Any:
-    """The JSON of an exported file; ``None`` = it is something else."""
+    """Parses a file of ``dcnr nodes --credit --export``; ``None`` if ``content`` is something else."""
     try:
         value = json.loads(content)
     except (ValueError, RecursionError):

@@ -7,9 +7,9 @@ from math import isfinite
 from statistics import fmean
 
 MARKS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
-"""The first curve is drawn with A, the second with B, and so on."""
+"""Characters with which curves are drawn: A for the first, B for the second, and so on."""
 SEVERAL = "*"
-"""Drawn where curves meet."""
+"""Character that is drawn where curves overlap."""
 _LABEL_CHARACTERS = 9
 
 
@@ -39,7 +39,7 @@ def draw(curves: Sequence[Mapping[int, float]], *, width: int, height: int) -> l
 
 
 def _means(curve: Mapping[int, float], last: int, columns: int) -> dict[int, float]:
-    """Column to the mean of its finite values."""
+    """Returns the mean of a curve's finite values in each column of the chart."""
     parts: dict[int, list[float]] = {}
     for step, value in curve.items():
         if isfinite(value):

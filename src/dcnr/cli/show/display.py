@@ -24,18 +24,17 @@ if TYPE_CHECKING:
 
 
 class EventLines:
-    """What happens in a session, in lines for people, with the names of PNodes in place of their ids."""
+    """Formats a session's events as lines for people, with the names of PNodes in place of their ids."""
 
     def __init__(self, nodes: Callable[[], Iterable[NodeInfo]]) -> None:
-        """``nodes`` asks the network for its PNodes."""
-        self._teller = EventFormatter(Verbose.on)
+        self._formatter = EventFormatter(Verbose.on)
         self._nodes = nodes
         self._names = Names()
         self._asked: set[str] = set()
-        """Ids of PNodes for which the network was asked."""
+        """Ids of PNodes whose names have already been looked up."""
 
     def of(self, event: SessionEvent) -> list[str]:
-        return [self.named(line) for line in self._teller.lines(event)]
+        return [self.named(line) for line in self._formatter.lines(event)]
 
     def named(self, line: str) -> str:
         if new := self._names.unknown_in(line) - self._asked:
@@ -46,7 +45,7 @@ class EventLines:
 
 
 class SessionView(Protocol):
-    """Something that shows a session."""
+    """Renderer of a session's events: JSON lines, plain lines or a progress bar."""
 
     def __enter__(self) -> SessionView: ...
 
@@ -199,7 +198,7 @@ def follow_or_detach(
 
 
 def _warn_of_doubts(run: Run) -> None:
-    """Say it if the weights may be wrong, because a different result could not be confirmed or steps could not be checked."""
+    """Warns if the weights may be wrong, because a differing audit result could not be confirmed or steps could not be checked."""
     from dcnr.trust.verdict import GONE, OBSTACLES, UNTRUSTED
 
     with suppress(Unreachable):  # The session has ended, whether or not the orchestrator still answers.

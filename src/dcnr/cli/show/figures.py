@@ -1,4 +1,4 @@
-"""The size and cost of a model, as text and as JSON."""
+"""Output of ``dcnr model analyze``: a model's parameters, FLOPs and memory, as text and as JSON."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _memory(memory: Memory) -> dict[str, int]:
 
 
 def _by_holder(memory: Memory) -> list[tuple[str, int]]:
-    """The fields of a dataclass. ``asdict`` copies every value deeply, which is slow with 10,000 nodes."""
+    """Returns the (name, bytes) pairs of a memory estimate. ``asdict`` would copy deeply, which is slow with 10,000 nodes."""
     return [(field.name, getattr(memory, field.name)) for field in fields(memory)]
 
 

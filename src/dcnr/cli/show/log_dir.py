@@ -35,15 +35,15 @@ def prepare(folder: Path) -> None:
 
 
 class EventRecorder:
-    """The files of one session in ``folder``. If they exist, they are continued after ``last_step``.
+    """Writer of one session's JSON lines and TensorBoard file in ``folder``. Existing files are continued after ``last_step``.
 
-    The JSON lines decide where to continue. An incomplete last line is removed and, if it was a step, requested again. So
-    TensorBoard's file, which is written first, may contain that step twice, with the same values.
+    The JSON lines decide where to continue. An incomplete last line is removed and, if it was a step, requested again. So TensorBoard's
+    file, which is written first, may contain that step twice, with the same values.
     """
 
     def __init__(self, folder: Path, session: str) -> None:
-        """Raises :class:`Unavailable` if the files cannot be written or another follower writes them, and
-        :class:`InvalidData` if a line is not one of ours."""
+        """Opens and locks the JSON lines. Raises :class:`Unavailable` if they cannot be written or another follower writes them, and
+        :class:`InvalidData` if a line is not an event."""
         if Path(session).name != session:
             raise ProtocolError(f"the network returned the session id {session!r}, which is not a valid file name")
         prepare(folder)
@@ -52,9 +52,9 @@ class EventRecorder:
         self.last_step = 0
         """Step of the newest ``step_done`` in the file."""
         self._last: dict[str, Any] = {}
-        """The newest event in the file,"""
+        """Fields of the newest event in the file."""
         self._placed = 0
-        """and the log entry of the newest ``placed``."""
+        """Index in the session's log of the newest ``placed`` event in the file."""
         self._meter = Meter(0)
         # Created with the first number, so that following an ended session adds no file.
         self._scalars: EventFile | None = None

@@ -1,4 +1,4 @@
-"""How far the mirror of a store is behind, for people."""
+"""Messages about the replication lag of a store's mirror."""
 
 from __future__ import annotations
 

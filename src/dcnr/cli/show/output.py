@@ -1,4 +1,4 @@
-"""What a command prints: tables for people, JSON for programs, and one clear line when something fails."""
+"""Output helpers of all commands: tables for people, JSON for programs, and a one-line error with an exit code on failure."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ EXIT_USAGE = 2
 EXIT_INTERRUPTED = 130
 
 FOLDED_MOST = 500
-"""A longer table is printed without fitting it to the terminal's width."""
+"""Maximum number of rows of a table that is fitted to the terminal's width."""
 ID_CHARACTERS = 40
-"""Of the longest ids in tables, those of PNodes."""
+"""Length of a PNode id, the longest id in tables."""
 
 P = ParamSpec("P")
 
@@ -37,38 +37,38 @@ class Debug:
 
 
 class Verbose:
-    """Whether people see the details that a report of a problem needs: ``--verbose``, set once by the top command."""
+    """Whether commands print the extra details that a bug report needs: ``--verbose``, set once by the top command."""
 
     on = False
 
 
 def out() -> Console:
-    """Standard output as it is now (tests replace it)."""
+    """Returns a new Rich console on the current standard output, which tests replace."""
     from rich.console import Console
 
     return Console(highlight=False, soft_wrap=False, markup=False)
 
 
 def say(line: str) -> None:
-    """One line on standard output, unstyled, never wrapped, and with control characters escaped."""
+    """Prints one line on standard output, unstyled, never wrapped, and with control characters escaped."""
     sys.stdout.write(escape_controls(line) + "\n")
     sys.stdout.flush()
 
 
 def warn(line: str) -> None:
-    """The same as :func:`say` on standard error."""
+    """Prints one line on standard error, with control characters escaped."""
     sys.stderr.write(escape_controls(line) + "\n")
     sys.stderr.flush()
 
 
 def say_generated(text: str) -> None:
-    """The next piece of a model's text on standard output, without control characters. A file or pipe also gets CR and form feeds."""
+    """Prints generated text on standard output without control characters. A file or pipe also gets CR and form feeds."""
     sys.stdout.write(strip_controls(text, keep="" if sys.stdout.isatty() else "\r\f"))
     sys.stdout.flush()
 
 
 def print_json(value: Any) -> None:
-    """One JSON document on one line: several calls make JSON lines."""
+    """Prints one JSON document on one line, so that several calls make JSON lines."""
     say(json.dumps(value, ensure_ascii=False, separators=(", ", ": ")))
 
 
@@ -98,8 +98,8 @@ def print_table(columns: Iterable[str], rows: Iterable[Iterable[object]], brief:
 
 
 def _fitting(rows: Sequence[Sequence[str]], room: int) -> list[int]:
-    """The widths of the columns. If they are too wide together, cells are folded between words, so that ids can be copied. Only if
-    that is not enough, words are broken, and an id in the first column last."""
+    """Returns column widths that fit ``room``. Cells are wrapped between words, so that ids can be copied. Only if that is not enough are
+    words broken, and an id in the first column last."""
     from rich.cells import cell_len
 
     widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
@@ -114,7 +114,7 @@ def _fitting(rows: Sequence[Sequence[str]], room: int) -> list[int]:
 
 
 def _folded(row: Sequence[str], widths: Sequence[int], console: Console) -> list[tuple[str, ...]]:
-    """The lines of a row."""
+    """Wraps the cells of a table row to ``widths``, and returns the resulting lines."""
     from rich.text import Text
 
     parts = (Text(cell).wrap(console, width, overflow="fold") for cell, width in zip(row, widths, strict=True))
@@ -141,14 +141,14 @@ def print_fields(fields: Mapping[str, object]) -> None:
 
 
 def _with_option(error: DCNRError) -> str:
-    """The message, with the option in place of the argument of the Python API."""
+    """Returns an error's message with the command-line option in place of the argument of the Python API."""
     argument = error.argument if isinstance(error, UsageError) else ""
     problem = str(error)[len(argument) :].replace(" gradient_bits ", " --gradient-bits ")  # Other options depend on it.
     return f"--{argument.replace('_', '-')}{problem}" if argument else str(error)
 
 
 def command(function: Callable[P, None]) -> Callable[P, None]:
-    """Turn the error tree into exit codes: 2 for wrong usage, 1 for failure, 130 for Ctrl-C."""
+    """Decorates a command so that errors become one line and an exit code: 2 for wrong usage, 1 for failure, 130 for Ctrl-C."""
 
     @wraps(function)
     def guarded(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -12,10 +12,7 @@ if TYPE_CHECKING:
 
 
 def predictions(net: Client, outputs: Outputs) -> dict[str, list[str]]:
-    """The most probable label of each row, by the column of classes that the model learned.
-
-    Empty for other models, for initial weights, and if the dataset was deleted.
-    """
+    """Returns each example's most probable label, by target column. Empty for other models, initial weights, or a deleted dataset."""
     from dcnr.session.columns import applied
     from dcnr.session.dataset import Manifest
     from dcnr.session.record import Record

@@ -9,10 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def progress_bar() -> Iterator[Callable[[str, int, int], None] | None]:
-    """Yield a function to call with what is being done, the bytes that are done, and all bytes (0 = not known).
-
-    Yields ``None`` if standard error is not a terminal.
-    """
+    """Yields a callback that takes (activity, bytes done, total bytes or 0 if unknown), or ``None`` if standard error is no terminal."""
     if not sys.stderr.isatty():
         yield None
         return

@@ -1,4 +1,4 @@
-"""What is shown of a session: its facts, and how much of it was audited."""
+"""Output of ``dcnr session``: a session's fields and its audit coverage."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def session_facts(info: SessionInfo) -> dict[str, Any]:
 
 
 def audit_facts(info: SessionInfo) -> dict[str, Any]:
-    """How much of a session was computed again, and how likely that has found a PNode that lies in a share of its intervals."""
+    """Returns a session's audit coverage, and the probability of having caught a PNode that lies in 10 % or 1 % of its intervals."""
     from dcnr.trust.ledger import detection_probability
 
     intervals, audited = (
@@ -81,7 +81,7 @@ def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
 
 
 def in_words(value: object) -> str:
-    """A value without the signs of a programming language."""
+    """Formats a JSON value as plain text, without brackets and quotes."""
     match value:
         case None | "":
             return "none"
