@@ -1,1 +1,1 @@
-"""The orchestrator's machine: decides who hosts what, follows every step, and recovers. It computes nothing."""
+"""The orchestrator's state machine: places VNodes on PNodes, tracks every step, and recovers from failures. It runs no model."""

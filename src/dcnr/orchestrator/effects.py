@@ -1,4 +1,4 @@
-"""Shared by all parts of an orchestrator: effects and their answers, timers, the known PNodes."""
+"""The context that all parts of an orchestrator share: effects and their answers, store access, timers, events, the known PNodes."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ from dcnr.session.log import Author, Entry
 from dcnr.session.record import Record
 
 WallClock = Callable[[Instant], float]
-"""Returns the Unix time. It gets the current monotonic time, from which only a simulated clock follows: a real one is set, and runs on
+"""Function that returns the Unix time. Only a simulated clock derives it from the monotonic argument: a real one can be set, and runs on
 while the machine sleeps."""
 
 _ROUNDING_S = 1e-6
-"""More than what adding and subtracting pauses can change a time by."""
+"""Upper bound of the rounding error from adding and subtracting pauses."""
 
 
 class Effects:
@@ -68,14 +68,14 @@ class Effects:
         community: Community | None = None,
         signer: Signer | None = None,
     ) -> None:
-        """``community``: with ``signer``, the key of this orchestrator; ``None`` = a network without identities."""
+        """``signer`` has this orchestrator's key in ``community``; both are ``None`` in a network without identities."""
         self.author = author
         self.community = community
         self.signer = signer
         self.limits = limits
         self.now = Instant(0.0)
         self._paused_s = 0.0
-        """For how long this process was paused since its start."""
+        """Total time for which this process was paused since its start."""
         self.started_at = Instant(0.0)
         self.out: list[Effect] = []
         self.nodes = Roster(limits, lambda: self.now)
@@ -84,7 +84,7 @@ class Effects:
         """The ``step_done`` events, which would soon displace all others from ``events``."""
         self.on_event: Callable[[m.EventRecord], None] = lambda record: None
         self.model_name: Callable[[Record], str] = lambda record: ""
-        """The name under which the model of a session was imported; '' = it was not imported."""
+        """Returns the name under which a session's model was imported; '' = it was not imported."""
         self.on_phase: OnPhase = lambda session, old, new: None
         self._secret = secret
         self._wall_clock = wall_clock
@@ -97,7 +97,7 @@ class Effects:
 
     @property
     def verify(self) -> Verify:
-        """Checks signatures in a community."""
+        """The community's function that verifies signatures."""
         assert self.community is not None
         return self.community.verify
 
@@ -115,13 +115,12 @@ class Effects:
             then(event)
 
     def asked(self, make: Callable[[int], Effect]) -> Asked[Any]:
-        """Emit ``make(id)``; the answer is the event of that id."""
+        """Awaitable form of :meth:`ask`: emits ``make(id)``, and results in the event of that id."""
         return Asked(partial(self.ask, make))
 
     async def write(self, key: str, data: bytes, late: Callable[[str], None] | None = None) -> bytes | None:
-        """Create an object, repeated with the same bytes until the outcome is known. ``None`` = created; bytes = the object existed
-        with these bytes. ``late`` is called once with the store's error if it has not accepted them for ``create_patience_s``; the
-        attempts continue."""
+        """Creates a store object if it is absent, retrying until the outcome is known. ``None`` = created; bytes = the existing object.
+        ``late`` is called once with the store's error after ``create_patience_s`` without success; the retries continue."""
         failed, over = "", False
 
         def make(id: int) -> Effect:
@@ -144,7 +143,7 @@ class Effects:
         return event.data if isinstance(event, StoreTaken) else None
 
     async def read(self, key: str) -> bytes | None:
-        """Read an object, repeated while the store is unavailable. ``None`` = it does not exist."""
+        """Reads a store object, retrying while the store is unavailable. ``None`` = it does not exist."""
         event = await self._from_store(lambda id: StoreGet(id=id, key=key))
         data: bytes | None = event.data
         return data
@@ -155,21 +154,21 @@ class Effects:
         return Manifest.from_bytes(data) if data is not None and hashlib.sha256(data).hexdigest() == id else None
 
     async def damaged(self, keys: tuple[str, ...]) -> Mapping[str, str]:
-        """Read objects back and check their hashes, repeated while the store is unavailable. The damaged keys with reasons."""
+        """Verifies the hashes of store objects, retrying while the store is unavailable. Returns the damaged keys with reasons."""
         found: dict[str, str] = {}
         for key in keys:
-            # Repeat each object separately: with a store that fails one call in five, a call for many would rarely succeed.
+            # Retry each object separately: with a store that fails one call in five, a call for many would rarely succeed.
             found.update((await self._from_store(partial(_check, key))).damaged)
         return found
 
     async def copied(self, pairs: tuple[tuple[str, str], ...]) -> Mapping[str, str]:
-        """Copy (source, target) objects, repeated while the store is unavailable. The unreadable ones with reasons."""
+        """Copies (source, target) objects, retrying while the store is unavailable. Returns the unreadable keys with reasons."""
         event = await self._from_store(lambda id: StoreCopy(id=id, pairs=pairs))
         damaged: Mapping[str, str] = event.damaged
         return damaged
 
     async def weights_of(self, key: str) -> StoredWeights:
-        """Copy the weights in a state object for releases. Raises :class:`StoreUnavailable` if the store does not accept them for
+        """Copies the weights out of a state object, for a release. Raises :class:`StoreUnavailable` if the store does not accept them for
         ``create_patience_s``: it may be full, and each attempt reads the whole object."""
         failed_at: float | None = None
         while True:
@@ -182,13 +181,13 @@ class Effects:
             await self.pause(self.limits.store_retry_s)
 
     async def listed(self, prefix: str) -> tuple[str, ...]:
-        """The keys that begin with ``prefix``, repeated while the store is unavailable."""
+        """Lists the store keys that begin with ``prefix``, retrying while the store is unavailable."""
         event = await self._from_store(lambda id: StoreList(id=id, prefix=prefix))
         keys: tuple[str, ...] = event.keys
         return keys
 
     async def listed_once(self, prefix: str) -> tuple[str, ...] | None:
-        """The same without a repetition; ``None`` = the store is unavailable."""
+        """Lists the store keys that begin with ``prefix``, without a retry; ``None`` = the store is unavailable."""
         event = await self.asked(lambda id: StoreList(id=id, prefix=prefix))
         return None if isinstance(event, StoreFailed) else event.keys
 
@@ -226,13 +225,13 @@ class Effects:
         return Instant(self._timers[0][0]) if self._timers else None
 
     def share(self, name: str) -> float:
-        """A number in [0, 1) that differs by name and by orchestrator."""
+        """Deterministic jitter: a number in [0, 1) that differs by name and by orchestrator."""
         word = hashlib.blake2b(f"{self.author.peer}/{name}".encode(), digest_size=4).digest()
         return int.from_bytes(word, "little") / 2**32
 
     @property
     def awake(self) -> Instant:
-        """The time without pauses of this process. Deadlines that are compared with it move with those of :meth:`after`."""
+        """Monotonic time minus the pauses of this process. Deadlines that are compared with it move with those of :meth:`after`."""
         return Instant(self.now - self._paused_s)
 
     def reached(self, at: Instant) -> bool:
@@ -296,11 +295,11 @@ class Effects:
         return replace(entry, key=signature.key.hex(), signature=signature.signature.hex())
 
     def draw_key(self) -> str:
-        """128 bits that nobody can guess."""
+        """Returns a new secret of 128 bits, in hexadecimal."""
         return hmac.new(self._secret, self.nonce().encode(), hashlib.sha256).hexdigest()[:32]
 
     def nonce(self) -> str:
-        """A unique text: the nonce of this process and a counter."""
+        """Returns a unique string: the nonce of this process and a counter."""
         self._nonces += 1
         return f"{self.author.incarnation.nonce}-{self._nonces}"
 

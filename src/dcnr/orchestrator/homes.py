@@ -22,7 +22,7 @@ from dcnr.session.log import log_key, manifest_key
 
 
 class Homes:
-    """See the module's docstring."""
+    """Garbage collection for the homes of PNodes: answers each ``Inventory`` with the files that can be deleted."""
 
     def __init__(self, effects: Effects, sessions: Sessions, releases: StoredReleases) -> None:
         self._effects, self._sessions, self._releases = effects, sessions, releases
@@ -32,7 +32,7 @@ class Homes:
         """The objects that a manifest of a checkpoint or of a dataset names, by its sha256."""
 
     def heard(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
-        """An inventory costs reads of the store, so those that come too often are dropped. The PNode repeats them."""
+        """Starts checking a PNode's inventory. That costs store reads, so inventories are rate-limited; the PNode repeats them."""
         effects = self._effects
         if peer not in self._busy and not self._sessions.reading and node.inventory_at <= effects.now:
             node.inventory_at = Instant(effects.now + effects.limits.home_scan_s / 2)
@@ -59,7 +59,7 @@ class Homes:
             self._effects.send(peer, m.Unneeded(ended=tuple(ended), dormant=tuple(dormant), objects=objects))
 
     async def _refresh(self, session: SessionId) -> None:
-        """Another orchestrator may have created, resumed or deleted the session. The owner of a running one answers for it."""
+        """Rereads a session that another orchestrator may have created, resumed or deleted. A running one is left to its owner."""
         sessions, owner = self._sessions, self._sessions.owners.get(session)
         if owner is not None:
             if owner.phase in ENDED:
@@ -101,7 +101,7 @@ class Homes:
     async def _shards(self, dataset: str) -> frozenset[Sha256]:
         if dataset not in self._objects:
             manifest = None
-            with suppress(DCNRError):  # Nobody can read its rows.
+            with suppress(DCNRError):  # Nobody can read its examples.
                 manifest = await self._effects.dataset(dataset)
             splits = () if manifest is None or manifest.origin is None else (manifest.train, manifest.validation)
             columns = (column for split in splits for column in split.shards)

@@ -1,4 +1,4 @@
-"""Why sessions do not use a PNode, or the members of its group, in words for its volunteer."""
+"""Explains to a volunteer why sessions do not use a PNode or its group machines."""
 
 from __future__ import annotations
 
@@ -14,9 +14,8 @@ from dcnr.orchestrator.session.phase import ENDED, Phase
 
 
 def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool = False) -> str:
-    """The reasons of all unfinished sessions, to follow "the PNode is"; '' = none is known. ``group``: for the members of its group.
-
-    The text does not change from step to step, because the volunteer gets a line for each change."""
+    """Why each unfinished session does not use the PNode, phrased to follow "the PNode is"; '' = no reason is known. ``group``: about its
+    group machines. The text is stable from step to step, because the volunteer gets a line for each change."""
     if node.hung and not node.paused:
         return "not used, because one of its computations hangs. It restarts itself if that does not end"
     reasons = []

@@ -1,4 +1,4 @@
-"""The root machine of an orchestrator: registers PNodes, owns sessions, and answers clients."""
+"""The root state machine of an orchestrator: dispatches events to the parts that track PNodes, own sessions, and answer clients."""
 
 from __future__ import annotations
 
@@ -69,10 +69,10 @@ from dcnr.session.log import Author
 
 
 class OrchestratorMachine:
-    """Decides for one orchestrator. See :mod:`dcnr.machine`.
+    """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`).
 
-    ``secret`` signs data tokens (16 to 64 random bytes of this start). ``wall_clock`` is read whenever the Unix time is needed.
-    Without it, the machine's monotonic time stands in for the Unix time, which suits only simulations.
+    ``secret`` signs data tokens (16 to 64 random bytes of this start). ``wall_clock`` is read whenever the Unix time is needed. Without it,
+    the machine's monotonic time stands in for the Unix time, which suits only simulations.
     """
 
     def __init__(
@@ -113,7 +113,7 @@ class OrchestratorMachine:
         self._effects.on_phase = on_phase
         self._succession = Succession(self._effects, lineage or Lineage(), store)
         self.flows = self._effects.flows.everywhere
-        """Decisions that wait for answers."""
+        """All running flows: the coroutines of decisions that wait for answers."""
         self._admissions: Admissions | None = None
         self._operators: Operators | None = None
         self._ledger: StoredLedger | None = None
@@ -205,7 +205,7 @@ class OrchestratorMachine:
             event = Tick()
         match event:
             case Tick() | Persisted() | PersistFailed():
-                pass  # Only whom it knows is persisted here, which the next start can do without.
+                pass  # Only the list of known peers is persisted here, and the next start can do without it.
             case Received():
                 self._received(event)
             case Request(id=id, message=message, local=local):
@@ -221,7 +221,7 @@ class OrchestratorMachine:
             case Knocked():
                 self._pnodes.knocked(event)
             case StoreCreated(id=id):
-                self._leases.store_health.answered(WRITES, "")  # A session may end before the next hint is written.
+                self._leases.store_health.answered(WRITES, "")  # A session may end before the lease is next renewed.
                 effects.answer(id, event)
             case Planned(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
                 effects.answer(id, event)
@@ -267,7 +267,7 @@ class OrchestratorMachine:
             self._operators.begin()
 
     def deadline(self) -> Instant | None:
-        """At least every heartbeat interval: a longer silence of this process itself must be noticed."""
+        """Time of the next ``Tick``: at most one heartbeat interval away, so that a pause of this process itself is noticed."""
         times = [self._last_at + self.limits.heartbeat_interval_s]
         times += [n.pulse.deadline(self.limits) for n in self._effects.nodes.values() if not n.gone]
         if self._gossip is not None and (round_at := self._gossip.deadline()) is not None:
@@ -281,7 +281,7 @@ class OrchestratorMachine:
         return self._serving.check_frame(frame)
 
     def _after_round(self, owned: frozenset[SessionId]) -> None:
-        """Called after the hints of all orchestrators have been read."""
+        """Called after the leases of all orchestrators have been read."""
         self._pnodes.tell_others(self._leases.others())
         if not self._sessions.reading:
             self._sessions.check_owners(owned)
@@ -382,7 +382,7 @@ class OrchestratorMachine:
     # --- clients --------------------------------------------------------------------------------------------
 
     async def _answer(self, request: int, message: Any, local: bool) -> m.Message | None:
-        """Answer requests about PNodes and this process; the others are about networks and sessions. ``None``: the answer follows."""
+        """Answers requests about PNodes, the community and this process, and delegates the others. ``None`` = the response is sent later."""
         match message:
             case m.Register():
                 self._pnodes.register(request, message, local)

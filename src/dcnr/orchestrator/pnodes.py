@@ -1,4 +1,4 @@
-"""Registers PNodes, notices when one is lost or comes back, and tells everybody who has to know."""
+"""Registration, heartbeats and failure detection of PNodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from dcnr.protocol import messages as m
 
 
 class PNodes:
-    """See the module's docstring. ``own``: how PNodes know this orchestrator. ``ledger``, ``admissions`` and ``operators``: of a community."""
+    """Keeps the roster current, and notifies sessions, replicas and audits when a PNode is lost or comes back. ``own``: this orchestrator's
+    descriptor. ``ledger``, ``admissions`` and ``operators`` exist only in a community."""
 
     def __init__(
         self,
@@ -155,10 +156,10 @@ class PNodes:
             self._knock(node)
 
     def _knock(self, node: Node) -> None:
-        """Find out whether a PNode without a link is dead: then its port refuses connections.
+        """Probes the port of a PNode without a link: if it refuses connections, the PNode is dead.
 
-        This is only done for PNodes on this machine. From another one, a refusal may come from a firewall, and a PNode could
-        make this process connect to any host.
+        Only PNodes on this machine are probed. From another one, a refusal may come from a firewall, and a PNode could make this process
+        connect to any host.
         """
         if node.knocking or node.linked or node.gone or not node.local:
             return
@@ -225,7 +226,7 @@ class PNodes:
             self._effects.send(peer, m.Quarantined(reason=node.quarantine, seconds=self._ledger.left_s(peer)))
 
     def _tell_of_rival(self, peer: PeerId, node: Node, rival: m.HomeCopied) -> None:
-        """Two processes have the same identity: report it here and in the logs of both."""
+        """Reports that two processes have the same identity, here and in the logs of both."""
         node.rival = None
         reason = "a process with a copy of this PNode's home folder was refused: start it with its own --home"
         data = {"peer": peer, "refused_host": rival.hostname, "refused_at": ",".join(rival.addresses), "reason": reason}
@@ -233,7 +234,7 @@ class PNodes:
         self._effects.send(peer, rival)
 
     def find_lost(self) -> None:
-        """Find PNodes that are red or gone."""
+        """Declares PNodes lost whose liveness is red, and forgets those that have long been gone."""
         for peer, node in list(self._effects.nodes.items()):
             if node.gone:
                 silent_s = self._effects.now - node.pulse.heard_at
@@ -267,7 +268,7 @@ class PNodes:
     # --- messages -------------------------------------------------------------------------------------------
 
     def heard(self, peer: PeerId, node: Node, message: m.Message) -> None:
-        """Find out from a message whether the PNode computes, leaves, or has changed."""
+        """Updates a PNode's status from any message of it: whether it hangs, is back, or leaves."""
         if isinstance(message, m.Heartbeat):
             node.hung = self._hung(message)
         if node.hung and not node.gone:
@@ -278,7 +279,7 @@ class PNodes:
         if isinstance(message, m.Heartbeat):
             self._heartbeat(peer, node, message)
         elif isinstance(message, m.Leave):
-            node.linked = False  # Other messages on this link are no sign of life.
+            node.linked = False  # Later messages on this link must not revive the PNode.
             self._lost(peer, f"it left: {message.reason}")
 
     def _heartbeat(self, peer: PeerId, node: Node, message: m.Heartbeat) -> None:
@@ -325,7 +326,7 @@ class PNodes:
             self._models.look()
 
     def _report_restart(self, peer: PeerId, node: Node, restart: m.WorkerRestart) -> None:
-        """Heartbeats repeat it. A PNode cannot flood the followers of a session with made-up ones."""
+        """Emits a worker restart once, although heartbeats repeat it. Rate-limited, so that a PNode cannot flood a session's followers."""
         effects, (reported, next_at) = self._effects, node.restart
         if restart.number > reported and effects.now >= next_at:
             node.restart = restart.number, Instant(effects.now + effects.limits.red_after_s)
@@ -334,10 +335,7 @@ class PNodes:
             effects.emit("worker_restarted", session, {"peer": peer, "reason": reason})
 
     def _hung(self, heartbeat: m.Heartbeat) -> str:
-        """The reason if a PNode does not compute: then it counts as lost until it does. '' = it computes.
-
-        Its owner has paused it, or a task runs far longer than usual.
-        """
+        """Why a PNode counts as lost despite its heartbeats: its volunteer has paused it, or a task runs far too long. '' = it computes."""
         if heartbeat.stopped:
             return "its owner has paused it, and no other PNode had room for what it hosted"
         limits = self._effects.limits
@@ -373,12 +371,12 @@ class PNodes:
     # --- queries --------------------------------------------------------------------------------------------
 
     def addresses_of(self, peer: PeerId) -> tuple[str, ...]:
-        """Those with which a PNode has registered, after its server has checked them."""
+        """The addresses with which a PNode has registered, as checked by the server."""
         node = self._effects.nodes.get(peer)
         return () if node is None else node.descriptor.addresses
 
     def relays(self) -> tuple[str, ...]:
-        """Addresses of PNodes through which others can connect to peers."""
+        """Addresses of the PNodes that relay connections."""
         return tuple(
             next(address for address in node.descriptor.addresses if "/" not in address)
             for node in self._effects.nodes.values()
@@ -386,7 +384,7 @@ class PNodes:
         )
 
     def idle(self, peer: PeerId, *, group: bool = False) -> str:
-        """See :func:`~dcnr.orchestrator.idleness.why_idle`."""
+        """Why sessions do not use a PNode (:func:`~dcnr.orchestrator.idleness.why_idle`); '' if the PNode is unknown."""
         node = self._effects.nodes.get(peer)
         return "" if node is None else why_idle(peer, node, self._sessions.owners.values(), group=group)
 
@@ -446,7 +444,7 @@ class PNodes:
 
 
 def _states(node: Node) -> list[tuple[str, str]]:
-    """What a PNode says of the models that it serves, without numbers that change all the time."""
+    """Digest and state of each inference replica on a PNode, without the load figures that change all the time."""
     return [(serving.serving, serving.state) for serving in node.servings]
 
 

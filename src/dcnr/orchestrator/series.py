@@ -1,4 +1,4 @@
-"""What several orchestrators write one after another to the store that they share."""
+"""An append-only log in the shared store, to which several orchestrators write with create-if-absent."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dcnr.orchestrator.effects import Effects
 
 
 class Series:
-    """Objects with consecutive numbers, to which several orchestrators append. ``take`` gets each of them once, in order."""
+    """Consecutively numbered store objects, to which several orchestrators append. ``take`` is called once with each, in order."""
 
     def __init__(
         self, effects: Effects, key: Callable[[int], str], take: Callable[[bytes], None], known: int = 0
@@ -17,10 +17,10 @@ class Series:
         self._key = key
         self._take = take
         self.known = known
-        """Number of the newest object that was taken."""
+        """Number of the newest object that was passed to ``take``."""
 
     async def read(self) -> None:
-        """Take the new objects."""
+        """Reads the new objects and passes each to ``take``."""
         while True:
             number = self.known + 1
             data = await self._effects.read(self._key(number))
@@ -29,7 +29,7 @@ class Series:
             self._took(number, data)
 
     async def append(self, data: bytes) -> bool:
-        """Create the next object; ``False`` = another orchestrator was faster, and its object was taken."""
+        """Creates the next object; ``False`` = another orchestrator won the race, and its object was applied instead."""
         number = self.known + 1
         found = await self._effects.write(self._key(number), data)
         self._took(number, data if found is None else found)

@@ -1,7 +1,7 @@
-"""Reads a session's log, from the newest entry that contains the complete state, and appends to it.
+"""A session's write-ahead log: reading it from the newest entry with the complete state, and appending to it.
 
-The log ends where the first entry is missing, whatever ``log/HEAD`` says. An owner appends one entry at a time and waits
-for its outcome; it stops when another owner has written an entry.
+The log ends where the first entry is missing, whatever ``log/HEAD`` says. An owner appends one entry at a time and waits for its outcome;
+it steps down when another owner has written an entry.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, head_key, log_key
 
 Body = Callable[[LogIndex], Mapping[str, Any]]
-"""Makes an entry's body when its turn comes, because only then its index and the state before it are known."""
+"""Builds a log entry's body when its turn comes, because only then its index and the state before it are known."""
 
 
 HINT_DIGITS = 20
-"""Digits in the name of an entry; a longer hint is invalid."""
+"""Digits in the name of a log entry; a longer ``log/HEAD`` is invalid."""
 
 
 async def read_entries(effects: Effects, id: SessionId, first: int) -> list[bytes]:
@@ -35,7 +35,7 @@ async def read_entries(effects: Effects, id: SessionId, first: int) -> list[byte
 
 
 def add_up(entries: list[bytes]) -> SessionState:
-    """Raises :class:`ProtocolError` if an entry is invalid or does not fit the entries before it."""
+    """Replays log entries into a session state. Raises :class:`ProtocolError` if one is invalid or does not fit those before it."""
     state = SessionState()
     for entry in entries:
         state = apply_entry(state, Entry.from_bytes(entry))
@@ -43,8 +43,8 @@ def add_up(entries: list[bytes]) -> SessionState:
 
 
 async def read_state(effects: Effects, id: SessionId) -> SessionState:
-    """Read the state of a log: from the hint ``log/HEAD`` back to an entry with the complete state, then forward. A missing,
-    old or wrong hint only costs time: then all entries are read from the first one. Raises :class:`ProtocolError`."""
+    """Reads a session's state: from ``log/HEAD`` back to an entry with the complete state, then forward. A missing, stale or wrong
+    ``log/HEAD`` only costs time, because all entries are then read. Raises :class:`ProtocolError`."""
     hint = await effects.read(head_key(id))
     first = int(hint) if hint is not None and len(hint) <= HINT_DIGITS and hint.isdigit() else 1
     while first > 1:
@@ -64,7 +64,7 @@ class Append:
     kind: Kind
     body: Body
     then: Callable[[LogIndex | None], None]
-    """Gets ``None`` if another orchestrator owns the log."""
+    """Callback with the entry's index, or with ``None`` if another orchestrator owns the log."""
 
 
 class SessionLog:
@@ -74,7 +74,7 @@ class SessionLog:
         self, *, effects: Effects, id: SessionId, state: SessionState, superseded: Callable[[str], None]
     ) -> None:
         self.state = state
-        """The state after all entries so far."""
+        """The session state after all known log entries."""
         self.acquired = b""
         """The newest ``Acquire`` of this owner, as stored: it proves a new epoch to the hosts."""
         self._effects = effects
@@ -83,9 +83,9 @@ class SessionLog:
         self._queue: deque[Append] = deque()
         self._appending = False
         self._closed = False
-        """Stop writing, because another orchestrator owns the log. Pending entries must not be appended."""
+        """Whether another orchestrator owns the log, so that pending entries must not be appended."""
         self._waiting: list[Callable[[None], None]] = []
-        """Called when the outcome of the current append is known."""
+        """Callbacks that wait for the outcome of the current append."""
 
     @property
     def appending(self) -> bool:
@@ -102,11 +102,9 @@ class SessionLog:
         return Asked(self._waiting.append)
 
     async def written(self, kind: Kind, body: Body) -> LogIndex:
-        """Append after all queued entries. The result is the index, when the entry is durable and applied. If another process has
-        owned the session so far, it is acquired first: nobody could read a log in which others than the owner have written.
-
-        Raises :class:`~dcnr.flow.NoAnswer` if another orchestrator owns the log: then nothing is appended.
-        """
+        """Queues a log entry, and returns its index when it is durable and applied. If another process has owned the session so far, it is
+        acquired first, because only the owner's entries are valid. Raises :class:`~dcnr.flow.NoAnswer`, without appending, if another
+        orchestrator owns the log."""
 
         def ask(then: Callable[[LogIndex | None], None]) -> None:
             self._queue.append(Append(kind=kind, body=body, then=then))
@@ -118,11 +116,11 @@ class SessionLog:
         return index
 
     async def acquire(self) -> LogIndex:
-        """Acquire the session: the index of the entry is the new epoch. The current owner thereby renews the number."""
+        """Appends ``Acquire``, whose index is the new epoch. If this orchestrator is the owner already, that only raises the epoch."""
         return await self.written(Kind.ACQUIRE, self._folded)
 
     def _folded(self, index: LogIndex) -> Mapping[str, Any]:
-        """The body of an ``Acquire``."""
+        """The body of an ``Acquire`` entry: the complete session state."""
         return {"folded": self.state.to_json()}
 
     def _next(self) -> None:
@@ -164,8 +162,8 @@ class SessionLog:
             then(None)
 
     def _foreign(self, found: bytes, append: Append) -> None:
-        """Another process has written this entry. Before our first ``Acquire`` it may be a late entry of our own previous
-        process: continue reading. Otherwise the owner is alive, or there is a newer one: step down."""
+        """Handles a lost race for a log index. Before our first ``Acquire``, the winner may be a late entry of our own previous process:
+        continue reading. Otherwise the owner is alive, or there is a newer one: step down."""
         ours = self.state.owner == self._effects.author
         try:
             entry = Entry.from_bytes(found)
@@ -179,7 +177,7 @@ class SessionLog:
             self._step_down(f"orchestrator {entry.author.peer} has written log entry {entry.index}")
 
     async def find_successor(self) -> None:
-        """There may be a newer owner: read the next entry, and step down if it is there."""
+        """Checks for a newer owner: reads the next log entry, and steps down if it exists."""
         if self._appending or self._closed:
             return  # The current append will find it.
         found = await self._effects.read(log_key(self._id, self.state.last + 1))
@@ -194,7 +192,7 @@ class SessionLog:
             self._step_down(f"orchestrator {entry.author.peer} has written log entry {entry.index}")
 
     def retire(self) -> None:
-        """Write nothing more. No append may be in progress."""
+        """Closes the log and fails all queued appends. No append may be in progress."""
         self._closed = True
         queue, self._queue = self._queue, deque()
         for append in queue:
@@ -207,7 +205,7 @@ class SessionLog:
 
 
 def _is(found: bytes, entry: Entry) -> bool:
-    """Whether the entry has our own bytes, from an append with unknown outcome."""
+    """Whether the stored bytes are our own entry, from an earlier attempt whose outcome was unknown."""
     try:
         return Entry.from_bytes(found).nonce == entry.nonce
     except ProtocolError:

@@ -9,18 +9,17 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
 
 READS, WRITES = "does not answer", "accepts no writes"
-"""The two kinds of probes, as what is said of a store that completes none."""
+"""The two kinds of probes. Each value is the phrase that describes a store which completes no such probe."""
 STALLED, RECOVERED = "store_stalled", "store_recovered"
-"""Kinds of events that concern all sessions."""
+"""Event kinds for the begin and end of a stall. They go to the followers of all sessions."""
 
 
 class StoreHealth:
-    """Emits one event when the store has completed no read, or no write, for ``store_patience_s``, and one when it does both in time
-    again."""
+    """Emits one event when no read, or no write, has completed for ``store_patience_s``, and one when both are timely again."""
 
     def __init__(self, effects: Effects) -> None:
         self.stalled = ""
-        """What is wrong with the store; '' = nothing."""
+        """Description of the store's current stall; '' = the store is healthy."""
         self._effects = effects
         self._pending: dict[str, tuple[Instant, str]] = {}
         """By kind of probe: when the first one after the last success began, and the newest error."""
@@ -30,7 +29,7 @@ class StoreHealth:
         """When the stall began."""
 
     def tried(self, kind: str) -> None:
-        """A probe begins."""
+        """Records the start of a probe, and reports a stall if earlier probes are overdue."""
         self._pending.setdefault(kind, (self._effects.awake, ""))
         if self.stalled or not (overdue := self._overdue()):
             return
@@ -41,7 +40,7 @@ class StoreHealth:
         self._effects.emit(STALLED, None, {"reason": self.stalled})
 
     def answered(self, kind: str, error: str) -> None:
-        """A probe has ended; ``error`` '' = it succeeded."""
+        """Records the end of a probe; ``error`` '' = it succeeded."""
         if error:
             self._pending[kind] = self._pending.get(kind, (self._effects.awake, ""))[0], error
             return
@@ -55,7 +54,7 @@ class StoreHealth:
         return [kind for kind in (READS, WRITES) if self._is_late(kind, 1.0)]
 
     def _is_late(self, kind: str, share: float) -> bool:
-        """Whether no probe of a kind has succeeded for this share of the patience."""
+        """Whether no probe of a kind has succeeded for this fraction of ``store_patience_s``."""
         effects = self._effects
         return (
             kind in self._pending and effects.awake - self._pending[kind][0] >= share * effects.limits.store_patience_s

@@ -1,1 +1,1 @@
-"""Who belongs to the community, whom it trusts, and what it remembers, in the store that all orchestrators share."""
+"""A community's shared state in the store: its members, its trusted PNodes, and the ledger of audited work."""

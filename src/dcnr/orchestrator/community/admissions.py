@@ -41,10 +41,10 @@ CHARTERS = "charter/"
 _INVITES = "community/invites/"
 _EXCLUDED = "community/excluded/"
 _NEWS_PER_S = 0.1
-"""A member says what the store lacks when it is linked, and after news."""
+"""Rate limit per member for ``CommunityNews``, which it sends on a new link and after news, if the store lacks a charter."""
 _NEWS_BURST = 10.0
 USES_MOST = 1000
-"""Machines that can join by one invite. Each one is an object in the store, which is looked for."""
+"""Maximum number of machines per invite. Each takes one object in the store, and these are searched in order."""
 
 
 def charter_key(number: int) -> str:
@@ -52,17 +52,17 @@ def charter_key(number: int) -> str:
 
 
 def _hash(join_key: str) -> str:
-    """Kept in place of the join key. It begins with the id of the invite, which is public."""
+    """The hash that is stored in place of a join key. It begins with the id of the invite, which is public."""
     return hashlib.sha256(join_key.encode()).hexdigest()
 
 
 def member_key(peer: PeerId, number: int = 1) -> str:
-    """The object with the key of a member, and the invite by which it has joined for the nth time."""
+    """Store key of the object with a member's public key and the invite of its nth admission."""
     return f"community/members/{peer}" + (f".{number}" if number > 1 else "")
 
 
 def _member(data: bytes | None) -> tuple[str, str]:
-    """The key and the invite in such an object."""
+    """Parses a member's object into its public key and invite."""
     key, _, invite = (data or b"").decode(errors="replace").partition(" ")
     return key, invite
 
@@ -76,7 +76,7 @@ def _place_key(invite: str, number: int) -> str:
 
 
 def _terms(data: bytes | None) -> tuple[int, int, str]:
-    """Until when an invite is valid, for how many machines, and the hash of its join key, which is empty if there is no such invite."""
+    """Parses an invite into expiry time, number of machines, and the hash of its join key (empty if there is no such invite)."""
     try:
         value = json.loads(data or b"{}")
         return int(value["until_unix_s"]), int(value["uses"]), str(value["join_key_sha256"])
@@ -93,8 +93,8 @@ def decision_key(number: int) -> str:
 
 
 class Admissions:
-    """See the module's docstring. ``addresses``: those of the living orchestrators, for invites. ``changed`` is called when
-    another charter applies."""
+    """Handles invites, joins, exclusions and new charters. ``addresses`` returns those of the living orchestrators, for invites.
+    ``changed`` is called when another charter comes into force."""
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class Admissions:
     # --- news -----------------------------------------------------------------------------------------------
 
     def tell(self, peers: Iterable[PeerId]) -> None:
-        """Send these PNodes what they have to know, if they are linked."""
+        """Sends the community's charters and exclusions to those of ``peers`` that are linked."""
         community = self._community
         news = m.CommunityNews(
             charters=community.charters.envelopes,
@@ -142,7 +142,7 @@ class Admissions:
                 self._effects.send(peer, replace(news, operator=node.operator, operator_known=node.operator_known))
 
     def _adopt(self, envelope: bytes) -> None:
-        """Another charter is in the store."""
+        """Applies the next charter in the store, and exits if it no longer names this orchestrator."""
         charters = self._community.charters
         before = charters.newest
         try:
@@ -166,13 +166,13 @@ class Admissions:
             self._effects.out.append(Exit(code=1, reason=reason))
 
     async def publish(self, message: m.PublishCharter) -> m.CharterPublished:
-        """Store new charters. They apply when they have been read from there, here as everywhere."""
+        """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store."""
         charters = self._community.charters
         await self._store(lambda: charters.following(message.charters))
         return m.CharterPublished(version=charters.current.version)
 
     def heard(self, peer: PeerId, news: m.CommunityNews) -> None:
-        """A member knows charters that the store lacks: it was restored from a backup, or other orchestrators have another one."""
+        """Stores charters that a member knows and the store lacks, as after a restore from a backup, or if others use another store."""
         # It takes milliseconds to check the signatures of many versions, and everybody else would wait.
         if self._heard.take(peer, self._effects.now):
             self._effects.flows.start(self._store_unknown(news))
@@ -200,7 +200,7 @@ class Admissions:
             self.tell(self._effects.nodes)
 
     async def _append(self, value: dict[str, Any]) -> None:
-        """Write a decision behind those of the other orchestrators."""
+        """Appends a decision to the exclusion log, retrying after lost races."""
         while not await self._decisions.append(json_bytes(value)):
             pass
 
@@ -252,7 +252,7 @@ class Admissions:
         return m.InviteRevoked(invite=invite)
 
     async def list_invites(self, beginning: str = "") -> m.InviteList:
-        """``beginning``: of the id of a single invite, which is listed with the machines that have joined by it."""
+        """Lists all invites, or the one whose id starts with ``beginning``, with the machines that have joined by it."""
         event = await self._effects.asked(lambda id: StoreList(id=id, prefix=_INVITES))
         if isinstance(event, StoreFailed):
             raise StoreUnavailable(event.reason)
@@ -280,7 +280,7 @@ class Admissions:
         return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(found))
 
     async def _read_all(self, keys: Sequence[str]) -> list[bytes | None]:
-        """Read objects at the same time."""
+        """Reads store objects concurrently."""
         found: dict[str, bytes | None] = {}
 
         async def read(key: str) -> None:
@@ -305,8 +305,7 @@ class Admissions:
         return m.Joined(admission=admit(signer, self._community.id, message.peer, message.key, invite))
 
     async def member(self, peer: PeerId) -> tuple[str, str]:
-        """The key of a member and the invite by which it has joined. If the peer is no member, the key is empty, and the invite is the last
-        one by which it was, if any."""
+        """A member's public key and the invite by which it joined. For a non-member: an empty key, and its last invite, if any."""
         number, revoked = 1, ""
         while True:
             key, invite = _member(await self._effects.read(member_key(peer, number)))
@@ -317,8 +316,8 @@ class Admissions:
             number, revoked = number + 1, invite
 
     async def _take_place(self, message: m.Join) -> str:
-        """Find the machine's place in its invite, or take the first free one, and return the id of the invite; '' = everybody may join.
-        Repeating the request after a lost answer costs no second place."""
+        """Finds the machine's slot in its invite or takes the first free one, so that a retry costs no second slot. Returns the invite's
+        id; '' = the community is open."""
         if not message.join_key:
             if self._community.charter.open:
                 return ""
@@ -344,7 +343,7 @@ class Admissions:
         return invite
 
     async def _bind(self, message: m.Join, invite: str) -> None:
-        """An id of the first release could have any key. The first one that joins with it keeps it."""
+        """Binds a peer id to its public key. An id of the first release could have any key: the first that joins with it keeps it."""
         number, key = 1, message.key.hex()
         while True:
             found = await self._effects.write(member_key(message.peer, number), f"{key} {invite}".encode())

@@ -25,10 +25,10 @@ from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord,
 from dcnr.trust.verdict import FAILED
 
 LEDGER = "ledger entry"
-"""The purpose of the signature of an entry."""
+"""Domain separation tag for the signatures of ledger entries."""
 _PREFIX = "community/ledger/"
 _WORKS_MOST = 10_000
-"""In one entry, which then has some 3 MB."""
+"""Maximum number of settled works in one ledger entry, which then has some 3 MB."""
 
 
 def entry_key(number: int) -> str:
@@ -36,15 +36,13 @@ def entry_key(number: int) -> str:
 
 
 def seal(entry: LedgerEntry, signer: Signer) -> bytes:
-    """The entry as it is stored."""
+    """Signs and serializes a ledger entry for the store."""
     return json_bytes(signed_to_json(sign(signer, LEDGER, entry.to_bytes())))
 
 
 def open_entry(data: bytes, community: Community) -> LedgerEntry:
-    """Raises :class:`ProtocolError` if it is not an entry by an orchestrator of this community.
-
-    What an orchestrator has written also counts when a later charter does not name it any more.
-    """
+    """Parses a stored ledger entry. Raises :class:`ProtocolError` unless an orchestrator of this community has signed it. An orchestrator
+    that only an earlier charter names counts too."""
     try:
         signed = signed_from_json(json.loads(data))
     except (ValueError, TypeError, RecursionError) as error:
@@ -60,7 +58,7 @@ def open_entry(data: bytes, community: Community) -> LedgerEntry:
 
 
 def credits_of(ledger: Ledger) -> tuple[m.Credit, ...]:
-    """Who has done most comes first."""
+    """The credit of each PNode in the ledger, most work first."""
     ranked = sorted(ledger.records.items(), key=lambda item: (-item[1].credit_flops, item[0]))
     return tuple(
         m.Credit(peer=peer, flops=float(record.credit_flops), passed=record.passed, quarantines=len(record.failures))
@@ -69,7 +67,7 @@ def credits_of(ledger: Ledger) -> tuple[m.Credit, ...]:
 
 
 class StoredLedger(Ledger):
-    """See the module's docstring. ``changed`` is called with a PNode whose quarantine begins or ends, and the reason or ''."""
+    """The ledger, synchronized with the store. ``changed`` is called when a PNode's quarantine begins (with the reason) or ends ('')."""
 
     def __init__(
         self, effects: Effects, community: Community, signer: Signer, changed: Callable[[PeerId, str], None]
@@ -81,26 +79,25 @@ class StoredLedger(Ledger):
         self._changed = changed
         self._series = Series(effects, entry_key, self._take)
         self._busy = False
-        """Whether a round is in progress: the store may answer late."""
+        """Whether a synchronization is in progress: the store may answer late."""
         self._written_at: Instant | None = None
         self._waiting: list[SettledWork] = []
-        """What was settled here and is not in the store yet. It stays short: steps are settled only when the store accepts their
-        receipts."""
+        """Work that was settled here and is not yet stored. It stays short: steps settle only when the store accepts their receipts."""
         self._newest: tuple[int, tuple[SettledWork, ...]] = 0, ()
-        """The newest entry of this orchestrator."""
+        """Number and works of the newest entry that this orchestrator has written."""
         self._reported: dict[PeerId, str] = {}
         """PNodes in quarantine, with the reasons."""
         self.stored: dict[int, bytes] = {}
         """The entries as they are stored, from the newest complete state on."""
 
     def settle(self, works: Iterable[SettledWork]) -> None:
-        """Write down what was settled, soon and together with other work. Until then, only failures count here."""
+        """Queues settled work for the next batched write. Until then, only its failures take effect here."""
         self._waiting += works
         if any(work.result == FAILED for work in self._waiting):
             self._report_changes()
 
     def record(self, peer: PeerId) -> PNodeRecord:
-        """Failures count before they are in the store."""
+        """A PNode's record, including failures that are not yet in the store."""
         record = super().record(peer)
         for work in self._waiting:
             if (work.peer, work.result) == (peer, FAILED) and not self.has(work):
@@ -121,7 +118,7 @@ class StoredLedger(Ledger):
         )
 
     def audits(self, session: SessionId) -> tuple[m.AuditTally, ...]:
-        """What was audited of a session, by PNode."""
+        """The audit counts of a session, by PNode."""
         return tuple(
             m.AuditTally(
                 peer=peer,
@@ -152,7 +149,7 @@ class StoredLedger(Ledger):
     # --- the store ------------------------------------------------------------------------------------------
 
     def synchronize(self) -> None:
-        """Read what others have written, and write what is due."""
+        """Starts reading the entries of other orchestrators, and writing the queued work if it is due."""
         if not self._busy:
             self._busy = True
             self._effects.flows.start(self._synchronize(), self._synchronized)
@@ -179,13 +176,13 @@ class StoredLedger(Ledger):
                 return
 
     def _is_due(self) -> bool:
-        """Whether something is written now. A failure does not wait for other work, because other orchestrators may use the PNode."""
+        """Whether queued work must be written now. A failure is not batched, because other orchestrators may use the PNode."""
         limits, now = self._effects.limits, self._effects.now
         recent = self._written_at is not None and now - self._written_at < limits.ledger_interval_s
         return any(work.result == FAILED or not recent for work in self._waiting)
 
     async def _write(self, listed: Iterable[int]) -> bool:
-        """Append what waits; ``False`` = another orchestrator was faster."""
+        """Appends the queued work as one entry; ``False`` = another orchestrator won the race."""
         number, works = self._series.known + 1, tuple(self._waiting[:_WORKS_MOST])
         state_every = self._effects.limits.ledger_state_every
         complete = number % state_every == 0

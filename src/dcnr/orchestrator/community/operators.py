@@ -31,7 +31,7 @@ def certificate_key(number: int) -> str:
 
 
 class Operators:
-    """See the module's docstring."""
+    """Stores the certificates of operators, and derives from them which PNodes are trusted."""
 
     def __init__(self, effects: Effects, community: Community, admissions: Admissions) -> None:
         self._effects = effects
@@ -42,10 +42,10 @@ class Operators:
         self._complete = False
         """Whether everything that was in the store at the start has been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
-        """The result of :meth:`judge` holds between these times; the clock may also be set back. The end is 0 if there is something new."""
+        """Unix times between which the result of :meth:`judge` holds (the clock may be set back). The end is 0 after a new certificate."""
 
     def begin(self) -> None:
-        """Read what is new in the store, now and every few seconds."""
+        """Reads new certificates from the store, now and every few seconds."""
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
@@ -59,7 +59,7 @@ class Operators:
         self._effects.after(self._effects.limits.community_interval_s, self.begin)
 
     def _take(self, data: bytes) -> None:
-        """The next object in the store. A damaged or forged one is left out."""
+        """Applies the next certificate in the store. A damaged or forged one is skipped."""
         try:
             value = json.loads(data)
             signed = m.Signed(
@@ -74,7 +74,7 @@ class Operators:
             self._next_end_unix_s = 0.0
 
     def _opened(self, signed: m.Signed) -> OperatorCertificate:
-        """Raises :class:`ProtocolError` and :class:`Refused`."""
+        """Parses a certificate and checks its community and signature. Raises :class:`ProtocolError` and :class:`Refused`."""
         certificate = read_certificate(signed.body)
         if certificate.community != self._community.id:
             raise Refused(f"the certificate is of another community, {certificate.community[:12]}")
@@ -97,7 +97,7 @@ class Operators:
             self._judge((peer,))
 
     def judge(self) -> None:
-        """Find out again which PNodes are trusted: after a certificate or revocation, at the end of one, and with another charter."""
+        """Recomputes which PNodes are trusted: after a certificate or revocation, when one expires, and under a new charter."""
         self._judged_unix_s = self._effects.unix_s()
         self._next_end_unix_s = self._certificates.next_end_unix_s(self._judged_unix_s)
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])

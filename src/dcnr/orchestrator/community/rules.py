@@ -1,4 +1,4 @@
-"""What the charter of a community allows. Without a community, everything is allowed."""
+"""Checks requests against the community's charter. Without a community, everything is allowed."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from dcnr.trust.charter import LIMITS
 
 
 def forbidden(effects: Effects, network: str, dataset: str = "") -> str:
-    """Why the charter does not allow to run this network with these data; '' = it does, or there is none."""
+    """Why the charter forbids running this model on this dataset; '' = it is allowed, or there is no charter."""
     return "" if effects.community is None else effects.community.refuses(network, dataset)
 
 
 def check_charter(effects: Effects, network: str, dataset: str = "") -> None:
-    """Raises :class:`Refused` if the charter does not allow it, or has expired."""
+    """Raises :class:`Refused` if the charter forbids this model or dataset, or has expired."""
     if reason := forbidden(effects, network, dataset):
         raise Refused(f"{reason}. A governor can add it with `dcnr charter propose`")
     expires = None if effects.community is None else effects.community.charter.expires

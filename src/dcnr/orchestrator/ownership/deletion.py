@@ -29,8 +29,8 @@ def _rest(keys: Collection[str], session: SessionId) -> tuple[str, ...]:
 
 
 async def continue_removal(effects: Effects, session: SessionId, keys: Collection[str]) -> None:
-    """Called with the keys of a session without a record: remove the rest if it was deleted. Otherwise it may be about to be
-    created, or somebody has lost its record."""
+    """Finishes an interrupted removal, given the keys of a session without a record. Unless its log says deleted, the session is left
+    alone: it may be about to be created, or its record may be lost."""
     with suppress(ProtocolError):
         if 0 < len(_rest(keys, session)) < len(keys) and (await read_state(effects, session)).status == "deleted":
             await remove(effects, session)

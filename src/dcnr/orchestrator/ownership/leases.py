@@ -1,8 +1,7 @@
-"""Finds out which orchestrators on the same store are alive: each one renews its own hint and watches the others'.
+"""Failure detection between the orchestrators of one store: each renews its own lease there and watches the others'.
 
-Wall clocks are never compared. Only time counts in which this process could read the store and saw an unchanged hint, so
-an unavailable store or a paused observer does not make others look dead. An error only causes an early takeover, which
-the log makes safe.
+Wall clocks are never compared. A lease ages only while this process can read the store and sees it unchanged, so an unavailable store or a
+paused observer does not make others look dead. A mistake only causes an early takeover, which the log makes safe.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
 
 PREFIX = "orchestrators/"
 ROUNDS = 6
-"""Reads of the other hints within a lease. The own hint is written at every second one."""
+"""Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 
 
 def lease_key(peer: PeerId) -> str:
@@ -31,18 +30,18 @@ def lease_key(peer: PeerId) -> str:
 
 @dataclass(slots=True, kw_only=True)
 class _ObservedLease:
-    """The newest hint of an orchestrator, and for how long it has been unchanged."""
+    """The newest lease of another orchestrator, and for how long it has not been renewed."""
 
     stamp: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
     unchanged_s: float = 0.0
     blind_s: float = 0.0
-    """For how long the hint has said that the orchestrator has no PNode."""
+    """For how long the lease has said that its orchestrator has no PNode."""
     read_at: Instant | None = None
 
 
 class Leases:
-    """See the module's docstring. ``after_round`` is called after every round with the sessions that others claim to own."""
+    """Renews this orchestrator's lease and polls the others. ``after_round`` gets the sessions that others claim, after every poll."""
 
     def __init__(
         self,
@@ -62,7 +61,7 @@ class Leases:
         self._observed: dict[PeerId, _ObservedLease] = {}
         self.owned: Callable[[], list[SessionId]] = list
         self.alone = False
-        """The store has no hint of another orchestrator."""
+        """Whether the store has no lease of another orchestrator."""
         self.store_health = StoreHealth(effects)
 
     @property
@@ -91,30 +90,30 @@ class Leases:
         return tuple(Candidate(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
 
     def expired(self, peer: PeerId, patience_s: float) -> bool:
-        """Whether another orchestrator has not renewed its hint for a lease and ``patience_s``."""
+        """Whether another orchestrator has not renewed its lease for the lease duration plus ``patience_s``."""
         if peer == self._me:
             return False
         lease = self._observed.setdefault(peer, _ObservedLease())
         return lease.unchanged_s >= self._lease_s(peer) + patience_s
 
     def blind(self, peer: PeerId) -> bool:
-        """Whether another living orchestrator has had no PNode for a lease."""
+        """Whether another living orchestrator has had no PNode for a whole lease duration."""
         return peer != self._me and self._observed.get(peer, _ObservedLease()).blind_s >= self._lease_s(peer)
 
     def reset_expiry(self, peer: PeerId) -> None:
-        """Record a sign of life of another orchestrator."""
+        """Restarts the expiry clock of another orchestrator's lease, after other evidence that it is alive."""
         lease = self._observed.setdefault(peer, _ObservedLease())
         lease.unchanged_s = lease.blind_s = 0.0
 
     def _lease_s(self, peer: PeerId) -> float:
-        """The pause until the next round, with jitter, so that one of several observers is usually first."""
+        """The lease duration that this observer grants ``peer``, with jitter, so that one of several observers is usually first."""
         word = hashlib.blake2b(f"{self._seed}/{peer}".encode(), digest_size=4).digest()
         return self._effects.limits.lease_s + self._pause_s * int.from_bytes(word, "little") / 2**32
 
     # --- the round ------------------------------------------------------------------------------------------
 
     def poll(self) -> None:
-        """Write the own hint if it is due, read the others, and schedule the next round."""
+        """Renews the own lease if it is due, reads the others, and schedules the next poll."""
         self._rounds += 1
         if self._rounds % 2:
             self._write()
@@ -143,7 +142,7 @@ class Leases:
         peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}
         self.alone = not peers
         for peer in [p for p in self._observed if p not in peers]:
-            self._observe(peer, (), (), blind=False)  # It has never written a hint, or the store does not list it yet.
+            self._observe(peer, (), (), blind=False)  # It has never written a lease, or the store does not list it yet.
         owned: set[SessionId] = set()
         await self._effects.flows.together([self._read_lease(peer, owned) for peer in sorted(peers)])
         self._after_round(frozenset(owned))
@@ -166,13 +165,13 @@ class Leases:
 
 
 def last_start(data: bytes) -> int:
-    """The number of the orchestrator's start that has written a hint; 0 = the hint is invalid."""
+    """The boot number of the orchestrator that wrote a stored lease; 0 = the lease is invalid."""
     stamp = _parse(data)[0]
     return int(stamp[0]) if stamp else 0
 
 
 def _parse(data: bytes | None) -> tuple[tuple[Any, ...], tuple[str, ...], tuple[SessionId, ...], bool]:
-    """Parse a hint: stamp, addresses, sessions, whether it has no PNode. An invalid hint counts as missing."""
+    """Parses a stored lease: stamp, addresses, owned sessions, whether it has no PNode. An invalid lease counts as missing."""
     try:
         value = json.loads(data or b"")
         boot, nonce = value["incarnation"]

@@ -1,7 +1,7 @@
-"""Every session and network of the store, as one of several orchestrators knows them.
+"""Discovery and takeover of sessions among the orchestrators of one store.
 
-An orchestrator commands the sessions that it owns and follows the others: it reads their logs when a client asks, watches
-their owners' hints, and takes a session over when the hint is not renewed.
+An orchestrator commands the sessions that it owns and follows the others: it reads their logs when a client asks, watches their owners'
+leases, and takes a session over when the lease expires.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ NOBODY = PeerId("")
 """Placeholder owner of a session that has a record but no log yet."""
 ID_CHARACTERS = 32
 _UNREADABLE_KEPT = 1000
-"""PNodes may name any session."""
+"""Bound on the number of remembered unreadable sessions, because PNodes may name any session."""
 _NETWORK_CHARACTERS = 64
 T = TypeVar("T")
 
 
 class Sessions:
-    """See the module's docstring."""
+    """Registry of the store's models and sessions, with one :class:`Owner` object per session, whether it is owned here or followed."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Sessions:
         self.deleted: dict[SessionId, m.Withdraw] = {}
         """Deleted sessions, with the message for a PNode that still hosts one or has states of it."""
         self.reading = 0
-        """Pending reads of the start. Until they are done, it is unknown which sessions exist."""
+        """Number of pending startup reads. Until they are done, it is unknown which sessions exist."""
         self.planner = planner
         self.succession = succession
         self._effects = effects
@@ -67,14 +67,14 @@ class Sessions:
         self._evaluate = evaluate
         self.auditors = auditors
         self._being_read: dict[SessionId, list[Callable[[None], None]]] = {}
-        """Whoever waits for the end of a read."""
+        """Sessions that are being read from the store, with the callbacks that wait for each."""
         self._unreadable: dict[SessionId, tuple[str, Instant]] = {}
         """Sessions that could not be read, with the reason that was reported, and when this was found."""
 
     # --- starting -------------------------------------------------------------------------------------------
 
     def boot(self) -> None:
-        """Find the networks of the store, and the sessions to continue."""
+        """Finds the store's models, and the sessions to continue."""
         self.deleted |= {id: self.succession.withdrawal(id) for id in self.succession.lineage.former}
         self._at_start(self._find_networks())
         self._at_start(self._find_sessions())
@@ -104,7 +104,7 @@ class Sessions:
             else:
                 self._effects.flows.start(continue_removal(self._effects, session, own))
 
-    # --- networks -------------------------------------------------------------------------------------------
+    # --- models ---------------------------------------------------------------------------------------------
 
     async def load_network(self, network: NetworkId) -> Network | None:
         if network in self.networks:
@@ -123,7 +123,7 @@ class Sessions:
         return found
 
     def find_network(self, name: str) -> Network:
-        """Find a network by id, unique prefix of an id, or name (then the newest). Raises :class:`UnknownName`."""
+        """Finds a model by id, unique prefix of an id, or name (then the newest). Raises :class:`UnknownName`."""
         exact = self.networks.get(NetworkId(name))
         if exact is not None:
             return exact
@@ -135,7 +135,7 @@ class Sessions:
     # --- reading a session ----------------------------------------------------------------------------------
 
     async def read(self, session: SessionId) -> None:
-        """Read record, network and log of a session, then own or follow it."""
+        """Reads a session's record, model and log, then owns or follows it."""
         if session not in self._being_read:
             self._being_read[session] = []
             self._effects.flows.start(self._read(session))
@@ -150,7 +150,7 @@ class Sessions:
             then(None)
 
     async def _read_all(self, session: SessionId) -> None:
-        """Raises :class:`ProtocolError`."""
+        """Reads a session from the store and registers it, or forgets it if it is deleted. Raises :class:`ProtocolError`."""
         record = await self._record(session)
         network = None if record is None else await self.load_network(record.network)
         if record is not None and network is None:
@@ -166,7 +166,7 @@ class Sessions:
             await self._found(self.add(session, record, network, state, UNCOUNTED))
 
     async def _record(self, session: SessionId) -> Record | None:
-        """That of a session of this store. Raises :class:`ProtocolError`."""
+        """Reads a session's record; ``None`` if it is missing or belongs to another store. Raises :class:`ProtocolError`."""
         data = await self._effects.read(record_key(session))
         record = None if data is None else Record.from_bytes(data)
         return record if record is not None and self.succession.lineage.owns(record) else None
@@ -180,7 +180,7 @@ class Sessions:
             self._effects.emit("session_unreadable", session, {"reason": reason})
 
     def add(self, session: SessionId, record: Record, network: Network, state: SessionState, targets: Targets) -> Owner:
-        """Register what is known of a session."""
+        """Creates and registers the :class:`Owner` object of a session."""
         self._unreadable.pop(session, None)
         owner = Owner(
             effects=self._effects,
@@ -220,7 +220,7 @@ class Sessions:
         await remove(self._effects, owner.id)
 
     def _forget(self, session: SessionId, state: SessionState) -> None:
-        """``state``: that of the log, which says that the session is deleted."""
+        """Drops a session whose log ``state`` says deleted, and prepares the ``Withdraw`` for PNodes that still have it."""
         self.owners.pop(session, None)
         self.deleted[session] = m.Withdraw(
             session=session,
@@ -231,7 +231,7 @@ class Sessions:
         )
 
     def hosted(self, peer: PeerId, session: SessionId) -> None:
-        """A PNode hosts an unknown session: read that, or withdraw it if it was deleted."""
+        """Handles a PNode that hosts an unknown session: reads the session, or withdraws it if it was deleted."""
         if session in self.deleted:
             self._effects.send(peer, self.deleted[session])
             return
@@ -250,7 +250,7 @@ class Sessions:
     # --- taking over ----------------------------------------------------------------------------------------
 
     def check_owners(self, owned: frozenset[SessionId]) -> None:
-        """After all hints have been read, find new sessions and silent owners. ``owned``: what others claim to own."""
+        """Finds new sessions and expired owners, after all leases have been read. ``owned``: the sessions that others claim."""
         start = self._effects.flows.start
         for session in sorted(owned - self.owners.keys()):
             start(self.read(session))
@@ -279,7 +279,7 @@ class Sessions:
         return self._leases.expired(peer, self._effects.limits.recover_wait_s if hosts else 0.0)
 
     async def _take_over(self, owner: Owner) -> None:
-        """Read the end of the log first: another orchestrator may have taken over, or the session may have ended."""
+        """Takes a followed session over, unless the end of its log shows that another orchestrator was first or that it has ended."""
         while True:
             before = _owner_of(owner)
             owner = await self.fresh(owner)
@@ -293,7 +293,7 @@ class Sessions:
             await self._effects.pause(self._effects.limits.recover_wait_s)
 
     async def _acquire(self, owner: Owner) -> bool:
-        """Whether the session's data could be read."""
+        """Loads a session's history and starts acquiring it. Returns ``False`` if its dataset cannot be read."""
         before = _owner_of(owner)
         owner.become(Phase.ACQUIRING)
         try:
@@ -311,7 +311,7 @@ class Sessions:
     # --- queries --------------------------------------------------------------------------------------------
 
     def oldest_first(self) -> list[Owner]:
-        """The order in which sessions get resources."""
+        """All sessions, oldest first: the order in which they get resources."""
         return sorted(self.owners.values(), key=lambda o: o.record.age)
 
     @property
@@ -342,7 +342,7 @@ class Sessions:
         return named[0]
 
     async def find_new(self, name: str, find: Callable[[str], T]) -> T:
-        """What ``find`` finds, also if another orchestrator has just created it. Raises :class:`UnknownName`."""
+        """Looks ``name`` up with ``find``, retrying after a look at the store for what others have created. Raises :class:`UnknownName`."""
         try:
             return find(name)
         except UnknownName:
@@ -393,7 +393,7 @@ class Sessions:
         return owner
 
     async def newest(self, owner: Owner) -> Owner:
-        """The object that has taken, or is about to take, the place of this one."""
+        """The current :class:`Owner` object of the same session, after waiting for a read that may replace ``owner``."""
         while owner.id in self._being_read:
             await self.read(owner.id)
         return self.owners.get(owner.id, owner)
@@ -403,7 +403,7 @@ class Sessions:
         await self._effects.flows.together([self.fresh(owner) for owner in self.owners.values()])
 
     async def look_for(self, name: str) -> None:
-        """Look for an unknown session or network that another orchestrator may have just created."""
+        """Searches the store for an unknown session or model that another orchestrator may have just created."""
         keys = await self._effects.listed("networks/")
         unknown = [n for k in keys if k.endswith("/definition.json") and (n := k.split("/")[1]) not in self.networks]
         reads: list[Flow[object]] = [self.load_network(NetworkId(network)) for network in unknown]
@@ -414,7 +414,7 @@ class Sessions:
         await self._effects.flows.together(reads)
 
     async def _look_for_network(self, network: NetworkId) -> None:
-        """A list may not contain a new object yet; reading it by name does."""
+        """Loads a model by its key, because a listing of the store may not show a new object yet."""
         if await self._effects.read(definition_key(network)) is not None:
             await self.load_network(network)
 

@@ -1,7 +1,7 @@
-"""Keeps the histories of a lost store and of its continued mirror apart (:mod:`dcnr.session.lineage`).
+"""Fences a lost store against its promoted mirror, so that their histories stay apart (:mod:`dcnr.session.lineage`).
 
-An orchestrator of the continued store tells PNodes so, and ends what they still hold of the lost one. PNodes pass the statement on, and
-an orchestrator of the lost store that hears it ends.
+An orchestrator of the continued store announces the continuation to PNodes, and withdraws the sessions of the lost store from them. PNodes
+pass the statement on, and an orchestrator of the lost store that hears it exits.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from dcnr.session.lineage import STATEMENT, SUPERSEDED, Lineage, refusal, stores
 from dcnr.session.log import Entry, Kind
 
 LAST_EPOCH = 1 << 48
-"""Higher than any entry of a log, whose end may be lost."""
+"""An epoch above that of any log entry, for fencing a session whose log's end may be lost."""
 
 
 class Succession:
-    """See the module's docstring. ``store``: its URL."""
+    """Announces that this store continues a lost one, or exits if it was itself continued elsewhere. ``store``: the store's URL."""
 
     def __init__(self, effects: Effects, lineage: Lineage, store: str) -> None:
         self.lineage = lineage
@@ -29,7 +29,7 @@ class Succession:
         self._store = store
         self._community = "" if effects.community is None else effects.community.id
         self.statement: tuple[m.Signed, ...] = ()
-        """For PNodes, if this store was continued."""
+        """The lineage statement that PNodes get; empty unless this store was continued from a mirror."""
         if lineage.continued:
             body, signer = lineage.statement(self._community), effects.signer
             unsigned = m.Signed(body=body, key=b"", signature=b"")
@@ -37,14 +37,14 @@ class Succession:
         self._superseded = False
 
     def when_sure(self, begin: Callable[[], None]) -> None:
-        """Begin to write. If the mirror could not be asked whether it was continued, PNodes first get the time to connect and say it."""
+        """Calls ``begin`` when writing is safe. If the mirror could not be asked whether it was continued, PNodes first get time to say so."""
         if self.lineage.unsure:
             self._effects.after(self._effects.limits.ask_peers_s, lambda: None if self._superseded else begin())
         else:
             begin()
 
     def heard(self, statements: tuple[m.Signed, ...]) -> None:
-        """What a PNode passes on. In a community it only counts if an orchestrator has signed it."""
+        """Exits if a lineage statement from a PNode supersedes this store. In a community, an orchestrator must have signed it."""
         community = self._effects.community
         for statement in statements[:1]:
             if set(self.lineage.stores[-1:]).isdisjoint(stores_in(statement.body, self._community)[:-1]):
@@ -56,7 +56,7 @@ class Succession:
                 self.end()
 
     def end(self) -> None:
-        """This store was continued elsewhere: note it there for later starts, if that is possible, and end."""
+        """Exits because this store was continued elsewhere, after noting that in the store for later starts, if possible."""
         if self._superseded:
             return
         self._superseded = True
@@ -69,7 +69,7 @@ class Succession:
         effects.after(effects.limits.answer_within_s, leave)
 
     def withdrawal(self, session: SessionId) -> m.Withdraw:
-        """Ends a session of a lost store on a PNode, whose fence then refuses all of its orchestrators."""
+        """The ``Withdraw`` that ends a lost store's session on a PNode, whose fence then refuses all orchestrators of that store."""
         effects = self._effects
         entry = Entry(
             index=LogIndex(LAST_EPOCH),

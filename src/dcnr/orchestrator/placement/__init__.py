@@ -1,1 +1,1 @@
-"""Which PNode hosts which VNodes."""
+"""Placement: partitions a model into pipeline stages on PNodes, or chooses the updaters of data-parallel training."""

@@ -1,4 +1,4 @@
-"""What a placement costs: time and memory of each PNode, updated unit by unit."""
+"""The cost model of pipeline placement: time and memory of each PNode, updated incrementally."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from dcnr.orchestrator.placement.problem import Candidate, Problem, Stage
 from dcnr.orchestrator.placement.units import Link, Unit
 
 BACKWARD_WORK = 3.0
-"""A training step costs about three forwards: one forward, and two products per product backward."""
+"""A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
 
 
 KERNEL_SHARE = 0.4
-"""Share of the measured peak speed that kernels of a small network reach (measured: 44 of 100 GFLOP/s on one thread)."""
+"""Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
 
 
 FRAME_S = 2e-5
 """Cost of a frame in addition to its bytes. Latency does not count, because the window hides it. The processor time of a frame is higher,
-1.3 ms at each end (measured), but with that, small networks would not be distributed at all."""
+1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
 
 
 SLOWEST_GFLOPS = 1e-6
@@ -55,7 +55,7 @@ def need_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> int:
 
 
 def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
-    """The units, for each number of open microbatches."""
+    """The model's placement units, sized for each of ``windows`` (numbers of open microbatches)."""
     network = problem.network
     found: dict[int, list[Unit]] = {window: [] for window in windows}
     for groups in network.placement_units():
@@ -117,21 +117,19 @@ class _LinkTimes(dict[int, int]):
 
 
 def slowest_of(spent: Sequence[int], cuts: int, hosts: int) -> int:
-    """The first part of :meth:`Stages.score`. ``hosts``: number of PNodes that are used."""
+    """The slowest PNode's time, with the penalty for cuts beyond those of a chain on ``hosts`` PNodes."""
     slowest, additional = max(spent), cuts - hosts + 1
     return slowest if additional <= 0 else slowest + slowest * min(additional, CUTS_MOST) // CUT
 
 
 def cost_of(spent: Sequence[int], cuts: int, hosts: int) -> tuple[int, int]:
-    """See :meth:`Stages.score`."""
+    """The score to minimize: the slowest PNode's time with the penalty for cuts, then the total time of all PNodes."""
     return slowest_of(spent, cuts, hosts), sum(spent)
 
 
 class Stages:
-    """An assignment (the PNode of each unit, -1 = none yet) and its costs, which are updated unit by unit.
-
-    Times are whole picoseconds, so that removing a unit exactly reverses adding it.
-    """
+    """A partial assignment of units to PNodes (-1 = none yet), with its time and memory costs, which are updated incrementally. Times are
+    integer picoseconds, so that removing a unit exactly reverses adding it."""
 
     def __init__(self, units: list[Unit], candidates: list[Candidate]) -> None:
         self.units = units
@@ -143,7 +141,7 @@ class Stages:
         self.load([-1] * len(units))
 
     def load(self, assignment: Sequence[int]) -> None:
-        """Start again with ``assignment``."""
+        """Replaces the whole assignment, and recomputes its costs."""
         self.assignment = [-1] * len(self.units)
         self.spent = [0] * len(self.candidates)
         """Time per PNode and microbatch, with links to assigned units."""
@@ -216,8 +214,8 @@ class Stages:
         return spent, cuts
 
     def after_each(self, unit: int) -> Iterator[tuple[int, list[int], int]]:
-        """Each PNode, with what :meth:`after` says if a unit that is not assigned were assigned to it. Those come first that would have
-        the least to compute. Between two of them, whoever iterates may assign units if it takes them back."""
+        """Yields (PNode, ``spent``, ``cuts``) for each possible host of an unassigned unit, least loaded first. Between two items, the
+        caller may assign units if it takes them back."""
         links = [(there, times) for link, times in self._links[unit] if (there := self.assignment[link.unit]) != -1]
         computed = [spent + work for spent, work in zip(self.spent, self._work[unit], strict=True)]
         for host in sorted(self.hosts, key=computed.__getitem__):
@@ -241,15 +239,15 @@ class Stages:
         return all(self.need(host) <= self.candidates[host].memory_bytes for host in hosts)
 
     def fits(self, hosts: Iterable[int]) -> bool:
-        """Whether the PNode fits, wherever the remaining units are assigned."""
+        """Whether the memory of ``hosts`` suffices, wherever the remaining units are assigned."""
         return all(self.need(host) + self._open[host] <= self.candidates[host].memory_bytes for host in hosts)
 
     def score(self) -> tuple[int, int]:
-        """(slowest PNode with the cost of cuts, sum of all)."""
+        """The assignment's score, lower is better: (the slowest PNode's time with the penalty for cuts, the total time)."""
         return cost_of(self.spent, self.cuts, sum(1 for members in self.members if members))
 
     def predicted(self) -> dict[PeerId, Stage]:
-        """Of the PNodes that host something."""
+        """Predicted times of the PNodes that host something."""
         found = {}
         for host in self.hosts:
             if self.members[host]:
@@ -265,7 +263,7 @@ class Stages:
 
 
 def predicted(problem: Problem, spots: Mapping[VNodeId, PeerId]) -> dict[PeerId, Stage]:
-    """Of a placement, whoever made it, on the problem's candidates: in their order, those that host something."""
+    """Predicted times of any given placement, for the problem's candidates that host something, in their order."""
     units, candidates = units_of(problem, [1])[1], list(problem.candidates)
     here = {c.peer: h for h, c in enumerate(candidates)}
     stages = Stages(units, candidates)

@@ -1,7 +1,7 @@
-"""How fast PNodes would train that each hold the whole model and compute some of the microbatches.
+"""The performance model of data-parallel training: predicts the time and traffic of a step.
 
-Their sums of gradients go to the two updaters: directly if they are few, otherwise in slices through adders. The update comes back in
-slices, which PNodes pass on. All are taken to be reachable. The simulator checks these predictions against the state machines (``dcnr bench scale``).
+Gradient sums go to the two updaters: directly if they are few, otherwise by a sharded tree reduction. The weight delta is broadcast in
+shards, which PNodes pass on. All are assumed to be reachable. ``dcnr bench scale`` checks these predictions against the simulator.
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ from dcnr.orchestrator.placement.search import updated
 from dcnr.session import shards
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
-"""What it costs to round and add one value of a gradient, to write or read it in a slice, and to update it with AdamW, in FLOPs of a
-matrix product of the same time (measured on one thread)."""
+"""Cost per gradient value of quantizing and adding it, of encoding or decoding it, and of its AdamW update, in FLOPs of a matrix
+multiplication that takes the same time (measured on one thread)."""
 HOME_BYTES_PER_S = 1e7
-"""A PNode that sends more slowly is taken to have a home line, and the next two values apply."""
+"""Upload speed below which a PNode is assumed to be on a home connection, so that the next two values apply."""
 HOME_DOWN_FACTOR = 5
-"""It receives so many times as fast as it sends."""
+"""Ratio of download to upload speed on a home connection."""
 HOME_WAITS_S = 1.0
-"""In a step, one message waits for the other for this long: some ten round trips."""
+"""Latency per step on home connections: some ten dependent round trips."""
 _GAIN_LEAST = 1.05
-"""A smaller gain than this is not worth a larger batch."""
+"""Smallest speedup that is worth a larger batch."""
 _MICROBATCHES_MOST = 1 << 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Costs:
-    """Of a model. Work is in GFLOP at the speed that a PNode announces."""
+    """Work and traffic of data-parallel training for one model. Work is in GFLOP at the speed that a PNode announces."""
 
     values: int
-    """Of a gradient."""
+    """Number of values in a gradient."""
     bits: int
     microbatch_gflop: float
-    """Forward, backward, and to round and add the gradient."""
+    """Work per microbatch: forward, backward, and quantizing and adding the gradient."""
 
     @property
     def coding_gflop(self) -> float:
-        """To write or read all slices of a sum or an update."""
+        """Work to encode or decode all shards of a gradient sum or a weight delta."""
         return self.values * CODING_FLOPS / 1e9
 
     @property
@@ -68,15 +68,15 @@ def costs_of(problem: Problem) -> Costs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shared:
-    """Predictions for a step. ``microbatches``: how many each PNode computes, the updaters first."""
+    """Predictions for one data-parallel step. ``microbatches``: how many each PNode computes, the updaters first."""
 
     microbatches: dict[PeerId, int]
     compute_s: float
-    """Microbatches, and the update."""
+    """Time for computing the microbatches and the update."""
     exchange_s: float
-    """Sums and the update on the lines."""
+    """Time for transferring the gradient sums and the weight delta."""
     sent_bytes: int
-    """By a PNode, on average. It receives as many."""
+    """Mean bytes that a PNode sends per step. It receives as many."""
 
     @property
     def step_s(self) -> float:
@@ -84,12 +84,12 @@ class Shared:
 
     @property
     def delayed_s(self) -> float:
-        """The time of a step with a delay: one is computed while the one before is exchanged."""
+        """Step time with ``--delay 1``, where computing a step overlaps with the exchange of the previous one."""
         return max(self.compute_s, self.exchange_s)
 
 
 class Sharing:
-    """``updaters``: the PNodes that update the model."""
+    """Predicts data-parallel steps on the given ``updaters`` and the trusted candidates that could contribute."""
 
     def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
         self._costs = costs_of(problem)
@@ -108,18 +108,18 @@ class Sharing:
         self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
 
     def step(self, microbatches: int) -> Shared:
-        """With as many PNodes as make it fastest."""
+        """Predicts a step on the number of PNodes that makes it fastest."""
         counts, most = [1], min(len(self._pnodes), microbatches)
         while counts[-1] < most:
             counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
         return min((self.step_with(count, microbatches) for count in counts), key=lambda found: found.step_s)
 
     def step_with(self, count: int, microbatches: int) -> Shared:
-        """With the updaters and the fastest others, ``count`` in all."""
+        """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
         costs, pnodes = self._costs, self._pnodes[:count]
         speeds = [max(one.gflops, SLOWEST_GFLOPS) for one in pnodes]
         seconds = [costs.microbatch_gflop / speed for speed in speeds]
-        # The shortest time in which they compute all, each a whole number of them.
+        # Bisect for the shortest time in which the PNodes compute all microbatches, each an integer number of them.
         low, high = 0.0, min(seconds) * microbatches
         while high - low > 1e-3 * high:
             middle = (low + high) / 2
@@ -146,7 +146,7 @@ class Sharing:
         )
 
     def _direct(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
-        """Seconds and bytes in all, if each sum goes to each updater."""
+        """Seconds and total bytes of sending each gradient sum directly to each updater."""
         updaters = pnodes[: self._updaters]
         sums = [self._costs.sum_bytes(share) for share in shares]
         sent = [size * (len(updaters) - (one in updaters)) for one, size in zip(pnodes, sums, strict=True)]
@@ -155,13 +155,13 @@ class Sharing:
         return max(sending_s, receiving_s), sum(sent)
 
     def _added(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
-        """The same, if adders add each slice within groups, then the totals of the groups, and so on."""
+        """Seconds and total bytes of the tree reduction: reducers add each shard within groups, then the groups' totals, and so on."""
         costs, microbatches = self._costs, sum(shares)
         up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_down, pnodes))
         groups = math.ceil(len(pnodes) / LIMITS.adder_group)
         adders = min(len(pnodes) / groups, self._slices)
-        """Of a group."""
-        # An adder keeps its own slices.
+        """Number of reducers per group."""
+        # A reducer keeps its own shards.
         sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
         sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
         seconds, size = max(sending_s, sum(sent) / groups / adders / down), sum(sent)
@@ -175,7 +175,7 @@ class Sharing:
         return seconds, size + total * len(updaters) * (1 - 1 / len(pnodes))
 
     def _spread(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
-        """The same, until all have the update."""
+        """Seconds and total bytes of broadcasting the weight delta to all PNodes."""
         size, updaters, others = self._costs.update_bytes, pnodes[: self._updaters], pnodes[self._updaters :]
         if not others:
             return 0.0, 0
@@ -195,7 +195,7 @@ class Sharing:
 
 
 def shared(problem: Problem, gradient_bits: int) -> Sharing | None:
-    """``None`` if no PNode can update the model as a whole."""
+    """The performance model for a problem with ``gradient_bits``; ``None`` if no PNode can update the whole model."""
     problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
     found = updated(problem, usable(problem)[0])
     if isinstance(found, str):
@@ -204,5 +204,5 @@ def shared(problem: Problem, gradient_bits: int) -> Sharing | None:
 
 
 def _down(one: Candidate) -> float:
-    """How fast a PNode receives. It only reports how fast it sends."""
+    """Estimated download speed of a PNode, which only reports its upload speed."""
     return one.link_bytes_per_s * (HOME_DOWN_FACTOR if one.link_bytes_per_s < HOME_BYTES_PER_S else 1)

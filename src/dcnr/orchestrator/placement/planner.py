@@ -1,4 +1,4 @@
-"""Asks for placements of sessions on the connected PNodes."""
+"""Builds placement problems from the connected PNodes, and queues the sessions that wait for a placement."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _Turn:
 
 
 class Planner:
-    """See the module's docstring. ``ledger``: what the community remembers of its PNodes; ``None`` = a network without identities."""
+    """Runs the placement search for one session at a time. ``ledger`` is the community's; ``None`` = a network without identities."""
 
     def __init__(self, effects: Effects, ledger: Ledger | None) -> None:
         self.ledger = ledger
@@ -44,8 +44,8 @@ class Planner:
         """Whether a placement for a waiting session is being computed."""
 
     async def placement(self, age: Age, problem: Callable[[], Problem]) -> tuple[Problem, Placement | str]:
-        """Compute placements for waiting sessions one at a time, the oldest session first. ``problem`` is called when the session's turn
-        comes. The next turn begins when the flow that gets the answer waits again, so that it reserves first."""
+        """Waits for the session's turn (oldest first), then builds its ``problem`` and solves it. The next turn begins only when the
+        calling flow waits again, so that it can reserve memory first."""
         turn = _Turn(age=age, problem=problem)
 
         def ask(then: Callable[[tuple[Problem, Placement | str]], None]) -> None:
@@ -85,9 +85,9 @@ class Planner:
         together: bool = False,
         without: Collection[PeerId] = (),
     ) -> Problem:
-        """How to place ``network`` for training on the connected PNodes, except ``without``. ``node_types``: marks that they must have;
-        ``room``: bytes that each offers. ``last_resort``: also use PNodes on probation. ``together``: also use both of a pair that could
-        not reach each other."""
+        """The problem of placing ``network`` for training on the connected PNodes, except ``without``. ``node_types``: tags that they must
+        have. ``room``: bytes that each offers. ``last_resort``: also use PNodes on probation. ``together``: also use both of a pair that
+        could not reach each other."""
         effects, nodes = self._effects, self._effects.nodes
         left_out = {p for p in nodes if not last_resort and nodes.on_probation(p)}
         left_out |= {*without} | nodes.weaker_of_parted(without, cut_off=not together)
@@ -117,8 +117,8 @@ class Planner:
         return replace(problem, readers=readers)
 
     def _without_newcomers(self, problem: Problem, recipe: Recipe, percent: int) -> Problem:
-        """Let PNodes that are neither trusted nor proven hold at most this share of a session together. Whoever starts many PNodes
-        gets no more than with one."""
+        """Sybil defense: caps the memory of PNodes that are neither trusted nor proven, so that together they hold at most ``percent`` of a
+        session, however many there are."""
         ledger, network = self.ledger, problem.network
         new = {
             c.peer
@@ -137,11 +137,11 @@ class Planner:
         )
 
     async def locate(self, dataset: DatasetId) -> None:
-        """Find out where the rows of a dataset are, for :meth:`problem`, if any PNode can read from other servers itself."""
+        """Looks up the web servers of a remote dataset for :meth:`problem`, if any PNode can read from such servers directly."""
         if dataset in self._servers or not any(node.capabilities.data_from for node in self._effects.nodes.values()):
             return
         try:
             manifest = await self._effects.dataset(dataset)
         except InvalidData:
-            manifest = None  # Whoever reads the rows reports it.
+            manifest = None  # The error is reported when the examples are read.
         self._servers[dataset] = () if manifest is None or manifest.origin is None else manifest.origin.servers

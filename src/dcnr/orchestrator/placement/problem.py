@@ -1,4 +1,4 @@
-"""What placement is asked, and what it answers."""
+"""Input and output of the placement search: :class:`Problem` and :class:`Placement`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import Recipe
 
 LINK_BYTES_PER_S = 8e8
-"""Speed of a line that is not known to be slower (measured on loopback with TLS)."""
+"""Bandwidth assumed for a connection that is not known to be slower (measured on loopback with TLS)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidate:
-    """A PNode that can be used. ``memory_bytes`` is the free memory for this network."""
+    """A PNode that placement may use. ``memory_bytes`` is its free memory for this model."""
 
     peer: PeerId
     numeric_class: str
@@ -28,25 +28,25 @@ class Candidate:
     memory_bytes: int
     link_bytes_per_s: float = LINK_BYTES_PER_S
     node_types: frozenset[str] = frozenset()
-    """Marks of the node types that it has (:mod:`dcnr.model.compatibility`); empty = not compared."""
+    """Compatibility tags of the PNode's node types (:mod:`dcnr.model.compatibility`); empty = not compared."""
     features: frozenset[str] | None = None
-    """Of ``dcnr.session.recipe.FEATURES``; ``None`` = not compared."""
+    """Entries of ``dcnr.session.recipe.FEATURES`` that the PNode supports; ``None`` = not compared."""
     trusted: bool = True
     contributing_class: str = ""
-    """Numeric class in which it computes microbatches of sessions with whole gradients, and updates their models; '' = it does not."""
+    """The PNode's numeric class as a contributor or updater in data-parallel training; '' = it cannot take part."""
     operator: str = ""
-    """Who certifies it; '' = nobody, or it does not matter."""
+    """Key of the operator who certifies the PNode; '' = nobody, or it does not matter."""
     hostname: str = ""
-    """Of its machine; '' = it does not matter."""
+    """Host name of the PNode's machine; '' = it does not matter."""
     member_bytes: tuple[int, ...] = ()
-    """The memory of the other machines of its group, for sessions with contributors."""
+    """Memory of each group machine that the PNode leads, usable only in data-parallel training."""
 
     @property
     def group_bytes(self) -> int:
         return self.memory_bytes + sum(self.member_bytes)
 
     def holds(self, network: Network, need: Callable[[VNodes], int], whole_bytes: int) -> bool:
-        """Whether it has room for the complete model, alone or with its group. ``need``: of some VNodes; ``whole_bytes``: of all."""
+        """Whether the whole model (``whole_bytes``) fits on the PNode, alone or with its group. ``need`` gives the bytes of some VNodes."""
         if not self.memory_bytes < whole_bytes <= self.group_bytes:
             return whole_bytes <= self.memory_bytes
         rooms = [Room(memory_bytes=each) for each in (self.memory_bytes, *self.member_bytes)]
@@ -56,7 +56,7 @@ class Candidate:
 def candidate(
     peer: PeerId, offered: Capabilities, memory_bytes: int, *, trusted: bool = True, upload_bytes_per_s: float = 0.0
 ) -> Candidate:
-    """A PNode by what it has announced. ``upload_bytes_per_s``: see :class:`dcnr.membership.roster.UploadSpeed`."""
+    """Builds a candidate from a PNode's capabilities. ``upload_bytes_per_s``: see :class:`dcnr.membership.roster.UploadSpeed`."""
     return Candidate(
         peer=peer,
         numeric_class=offered.numeric_class,
@@ -81,36 +81,36 @@ class Problem:
     momentum: float
     delay: int
     prefer_class: str
-    """The class that the session has run on; empty = none yet."""
+    """The numeric class on which the session has run so far; empty = none yet."""
     window_extra: int
     only: frozenset[VNodeId] | None = None
     current: Mapping[VNodeId, PeerId] = field(default_factory=dict)
     """The current placement, lost PNodes included; empty = there is none."""
     node_types: frozenset[str] = frozenset()
-    """Marks that a PNode must have."""
+    """Compatibility tags of the node types that a PNode must have."""
     features: tuple[str, ...] = ()
-    """What else it must be able to do."""
+    """Entries of ``dcnr.session.recipe.FEATURES`` that a PNode must support."""
     weight_gradients: str = "microbatch"
     gradient_bits: int = 0
     twins: Mapping[PeerId, PeerId] = field(default_factory=dict)
-    """The PNode that computes the same as a candidate; empty = everything is computed once."""
+    """The redundant twin of each candidate; empty = no redundancy."""
     unpaired: int = 0
-    """Number of PNodes that are no candidates because no two of them may compute the same part."""
+    """Number of PNodes that are not candidates because no two of them may be twins."""
     readers: frozenset[PeerId] = frozenset()
     """PNodes that can read the session's data themselves; the others get it from an orchestrator."""
 
     def contributing_bytes(self, vnodes: VNodes) -> int:
-        """What a contributor with one thread needs for these VNodes."""
+        """Memory that a contributor with one thread needs for these VNodes."""
         return contributor_bytes(self.network, vnodes, rows=self.rows, threads=1, delay=self.delay)
 
     def has_room(self, needs: Mapping[PeerId, int], *, groups: bool = False) -> bool:
-        """Whether the PNodes have enough memory for a placement. ``groups``: that of their members counts."""
+        """Whether the candidates have the memory that a placement ``needs``. With ``groups``, that of their group machines counts."""
         room = {c.peer: c.group_bytes if groups else c.memory_bytes for c in self.candidates}
         return all(size <= room.get(peer, 0) for peer, size in needs.items())
 
 
 def own_optimizers(network: Network) -> frozenset[str]:
-    """Those that nodes choose for themselves."""
+    """Names of the optimizers that single nodes of the model choose in place of the recipe's."""
     return frozenset(own for info in network.vnodes.values() if isinstance(own := info.settings["optimizer"], str))
 
 
@@ -154,13 +154,13 @@ class Stage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Placement:
-    """``spots``: every VNode in the file's order. ``why``: VNode to reason."""
+    """Result of the search. ``spots``: the host of every VNode, in the file's order. ``why``: the reason for each VNode's host."""
 
     spots: Mapping[VNodeId, PeerId]
     window: int
     why: Mapping[VNodeId, str]
     stages: Mapping[PeerId, Stage]
-    """Times of the PNodes that host something, in the problem's order."""
+    """Predicted times of the PNodes that host something, in the problem's order."""
     standbys: Mapping[PeerId, PeerId] = field(default_factory=dict)
     """Per host, the PNode that can take its place without a rollback: its twin or the second updater."""
     data_parallel: bool = False

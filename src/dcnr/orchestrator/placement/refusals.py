@@ -1,4 +1,4 @@
-"""Which PNodes cannot be used, and how much memory is missing, in words."""
+"""Explains why there is no placement: which PNodes cannot be used, and how much memory is missing."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from dcnr.session.recipe import APART, PORTABLE
 
 
 def usable(problem: Problem) -> tuple[list[Candidate], str]:
-    """The PNodes that can compute this, whatever their memory, and why the others cannot."""
+    """The candidates whose software can run the session, whatever their memory, and why the others cannot."""
     here: list[Candidate] = []
     without: list[frozenset[str]] = []
-    """Of each PNode that lacks node types: which."""
+    """The missing node types of each PNode that lacks some."""
     old: list[frozenset[str]] = []
     ordinary = 0
-    """PNodes that lack only the portable kernels."""
+    """Number of PNodes that lack only the portable kernels."""
     for found in problem.candidates:
         if found.node_types and (types := problem.node_types - found.node_types):
             without.append(types)
@@ -54,7 +54,7 @@ def _names(lacking: Iterable[frozenset[str]]) -> str:
 
 
 def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candidate]) -> str:
-    """Why the network does not fit. ``units`` are those for one open microbatch."""
+    """Why the model does not fit in memory. ``units`` are sized for one open microbatch."""
     need = need_of(problem, [v for u in units for v in u.vnodes], 1)
     have = sum(c.memory_bytes for c in candidates)
     largest = max(units, key=lambda u: u.alone_bytes)
@@ -74,7 +74,7 @@ def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candida
 
 
 def spared(problem: Problem) -> str:
-    """What another way of computing weight gradients would need less, with the option that chooses it."""
+    """A hint on how much memory ``--weight-gradients microbatch`` would save; '' = none."""
     if problem.gradient_bits:  # There is no other way for it.
         return ""
     everything = tuple(v for v in problem.network.vnodes if problem.only is None or v in problem.only)

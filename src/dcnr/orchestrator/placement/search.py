@@ -1,8 +1,8 @@
-"""Decides which PNode hosts which VNodes: a pure function of the network and the PNodes' resources.
+"""The placement search: decides which PNode hosts which VNodes, as a pure function of the model and the PNodes' resources.
 
-It minimises the time of the slowest PNode, links included, with few cuts, and respects memory, colocation, ties and numeric
-class. It never changes a bit of a weight. The search has several starting points. For few units, it then tries everything that
-could be much better, so that the result is close to the optimum; for many units there is no such guarantee.
+It minimizes the time of the slowest pipeline stage, transfers included, with few cuts, and respects memory, colocation, tied weights and
+numeric class. It never changes a bit of a weight. Local search runs from several starting points. For few units, branch and bound follows,
+so that the result is close to the optimum; for many units there is no such guarantee.
 """
 
 from __future__ import annotations
@@ -31,14 +31,13 @@ from dcnr.orchestrator.placement.units import merged, paired
 from dcnr.session.recipe import PORTABLE
 
 IMPROVE_MOST = 1500
-"""Largest units x (units + PNodes) for moves and exchanges. With less than this, a placement takes up to 0.6 s (measured)."""
+"""Largest units x (units + PNodes) for which local search runs. Up to this size, a placement takes up to 0.6 s (measured)."""
 EXACT_UNITS_MOST = 24
 """Largest number of units for branch and bound."""
 BRANCHES_MOST = 10_000
-"""Largest number of assignments of single units in this search: 0.2 s (measured). Seven units on four PNodes have 22,000, of
-which it tries a few hundred."""
+"""Budget of branch and bound, in branches: 0.2 s (measured). Seven units on four PNodes have 22,000, of which it tries a few hundred."""
 GOOD_ENOUGH = 1.01
-"""The search ignores gains of less than one percent."""
+"""Branch and bound ignores gains of less than one percent."""
 STAY_FACTOR = 1.03
 """A placement may be slower than the best one by this factor if it moves fewer VNodes."""
 _UNTRUSTED = (
@@ -74,7 +73,7 @@ def solve(problem: Problem) -> Placement | str:
 
 
 def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement | str:
-    """Where each part of the model is computed."""
+    """Partitions the model into pipeline stages, within one numeric class if possible, or returns why it does not fit."""
     classes = sorted({c.numeric_class for c in here})
     by_class = {k: [c for c in here if c.numeric_class == k] for k in classes}
     order = sorted(classes, key=lambda k: (k != problem.prefer_class, -sum(c.gflops for c in by_class[k]), k))
@@ -106,14 +105,14 @@ def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
 
 
 def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
-    """Where the complete model is updated, by two PNodes if possible, if any number can compute its microbatches. Or why it has to be a
-    pipeline, if somebody may have expected something else."""
+    """Places data-parallel training: chooses an updater for the whole model and, if possible, a second one. Otherwise returns why the
+    session has to be pipeline-parallel; '' = that needs no explanation."""
     whole = problem.training and problem.only is None
     if not problem.gradient_bits or not whole or problem.twins:
         return ""
 
     need, prefer = updating_bytes(problem, tuple(problem.network.vnodes)), problem.prefer_class
-    # What contributors have computed is not audited.
+    # The work of updaters is not audited.
     able = [c for c in here if c.contributing_class and c.trusted]
     fitting = [c for c in able if c.holds(problem.network, partial(updating_bytes, problem), need)]
     if any(c.contributing_class == prefer for c in fitting):
@@ -133,7 +132,7 @@ def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     stays = set(problem.current.values())
     host, *others = sorted(
         (c for c in fitting if c.contributing_class == numeric_class),
-        # A group is lost with each of its members.
+        # Prefer a single machine: a group is lost with any of its machines.
         key=lambda c: (c.peer not in stays, c.memory_bytes < need, -c.gflops, c.peer),
     )
     # Two of one operator could publish the same wrong weights, and two on one machine are lost together.
@@ -212,8 +211,8 @@ def _staying(problem: Problem, stages: Stages, assignment: Sequence[int]) -> set
 
 
 def _on_trusted(problem: Problem, stages: Stages, assignment: list[int]) -> tuple[list[int], frozenset[int]]:
-    """Replace untrusted PNodes by trusted ones that would host nothing. The slowest PNode may become slower by :data:`STAY_FACTOR`,
-    and no VNode moves that could stay. Returns the PNodes that were chosen so."""
+    """Replaces untrusted PNodes by trusted ones that would host nothing. The slowest PNode may become slower by :data:`STAY_FACTOR`, and no
+    VNode moves that could stay. Returns the new assignment and the PNodes chosen for this reason."""
     candidates = stages.candidates
     if all(candidates[host].trusted for host in assignment):
         return assignment, frozenset()
@@ -221,7 +220,7 @@ def _on_trusted(problem: Problem, stages: Stages, assignment: list[int]) -> tupl
     enough = STAY_FACTOR * max(stages.spent)
     free = [host for host in stages.hosts if candidates[host].trusted and not stages.members[host]]
     staying = _staying(problem, stages, assignment)
-    # Whoever has most to do chooses first. PNodes are in the order of their speed.
+    # The busiest PNode is replaced first. PNodes are in the order of their speed.
     for here in sorted(set(assignment) - staying, key=lambda host: (-stages.spent[host], host)):
         if candidates[here].trusted:
             continue
@@ -241,8 +240,8 @@ def _on_trusted(problem: Problem, stages: Stages, assignment: list[int]) -> tupl
 
 
 def _near_data(problem: Problem, stages: Stages, assignment: list[int]) -> tuple[list[int], frozenset[int]]:
-    """Exchange the contents of PNodes so that those with inputs and costs can read the data themselves. The slowest PNode may
-    become slower by :data:`STAY_FACTOR`, and no VNode moves that could stay. Returns the PNodes that were chosen so."""
+    """Swaps the stages of PNodes for data locality, so that those with inputs and costs read the data directly. The slowest PNode may
+    become slower by :data:`STAY_FACTOR`, and no VNode moves that could stay. Returns the assignment and the PNodes chosen for this."""
     candidates = stages.candidates
     near = [host for host in stages.hosts if candidates[host].peer in problem.readers]
     near.sort(key=lambda host: not candidates[host].trusted)
@@ -316,7 +315,7 @@ def _spread(stages: Stages, stays: Sequence[int]) -> list[int] | None:
 
 
 def _improve(stages: Stages) -> None:
-    """Move single units, and exchange pairs of units and the complete contents of two PNodes, while that helps."""
+    """Local search: moves single units, and swaps pairs of units and whole stages, while the score improves."""
     units, where = range(len(stages.units)), stages.assignment
     best = stages.score()
 

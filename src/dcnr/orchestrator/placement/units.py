@@ -1,4 +1,4 @@
-"""What placement assigns to PNodes: units of VNodes that must be together, and the links between them."""
+"""The graph that placement partitions: units of VNodes that must be colocated, and the links between them."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from dcnr.ids import VNodeId
 
 @dataclass(slots=True, kw_only=True)
 class Link:
-    """The edges between two units. If these are on different PNodes, both spend the time."""
+    """All edges between two placement units. If the units are on different PNodes, both pay the transfer time."""
 
     unit: int
     frames: int = 0
     bytes: int = 0
     """Bytes per microbatch, gradients included."""
     kept_bytes: int = 0
-    """Bytes that this unit keeps for all open microbatches."""
+    """Buffer bytes that this end of the link needs for all open microbatches."""
     kept_there_bytes: int = 0
-    """Bytes that the other unit keeps."""
+    """Buffer bytes that the other end of the link needs."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -32,16 +32,15 @@ class Unit:
     alone_bytes: int
     """Memory of this unit if it is hosted alone."""
     held_bytes: int
-    """Memory that it always needs, without that of its links."""
+    """Memory that the unit always needs, without the buffers of its links."""
     transient_bytes: int
     """Memory while a task runs. Only the largest one of the units on a PNode counts."""
     links: dict[int, Link] = field(default_factory=dict)
-    """Links by the other unit."""
+    """The unit's links, by the index of the other unit."""
 
 
 def paired(units: Sequence[Unit]) -> list[int]:
-    """For each unit, the number of the larger unit that it becomes a part of. Pairs are joined, those with the most data between
-    them first."""
+    """Heavy-edge matching, which coarsens the graph: pairs units, most traffic first. Returns each unit's index in the coarser graph."""
     partner = list(range(len(units)))
     links = sorted((-link.bytes, unit, other) for unit, one in enumerate(units) for other, link in one.links.items())
     for _, unit, other in links:
@@ -52,7 +51,7 @@ def paired(units: Sequence[Unit]) -> list[int]:
 
 
 def merged(units: Sequence[Unit], part_of: Sequence[int]) -> list[Unit]:
-    """The larger units of :func:`paired`."""
+    """The units of the coarser graph that the matching ``part_of`` of :func:`paired` gives."""
     members: list[list[Unit]] = [[] for _ in range(max(part_of) + 1)]
     for unit, whole in zip(units, part_of, strict=True):
         members[whole].append(unit)

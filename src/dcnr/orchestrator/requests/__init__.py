@@ -1,1 +1,1 @@
-"""What clients ask for."""
+"""Handlers of client requests: models, sessions, releases and event streams."""

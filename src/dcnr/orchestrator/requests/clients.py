@@ -1,4 +1,4 @@
-"""Answers the requests of clients about networks and sessions."""
+"""Answers the requests of clients about models and sessions."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 class Clients:
-    """See the module's docstring."""
+    """Dispatches client requests to sessions, releases and inference."""
 
     def __init__(
         self,
@@ -83,8 +83,7 @@ class Clients:
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self._initial: dict[tuple[NetworkId, str], Owner] = {}
-        """Serving instances with weights that belong to no session: those of releases, by network and release, and the initial ones of
-        networks, without one."""
+        """Stand-in owners for weights without a session, by (model, release id); release '' = the model's initial weights."""
 
     async def _owned(self, name: str) -> Owner:
         """A session that is owned here or has no owner. Raises :class:`NotOwner`, which tells the client who owns it."""
@@ -150,7 +149,7 @@ class Clients:
         )
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
-        """``None``: the answer follows. Raises :class:`DCNRError` to refuse the request."""
+        """Answers a client request; ``None`` = the response is sent separately. Raises :class:`DCNRError` to refuse the request."""
         if not isinstance(message, m.SessionQuery | m.ReadSession | m.Locate | m.GetNetwork):
             return await self._answer(request, message)
         # These queries change nothing, so they can be refused while they wait for a stalled store. A timeout would not name the cause.
@@ -236,7 +235,7 @@ class Clients:
             await self._soon(self.releases.fresh())
 
     async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
-        """What ``find`` finds, or a release."""
+        """The session that ``find`` returns for ``target``, or else the stand-in owner of the release with that name."""
         try:
             return await self._sessions.find_new(target, find)
         except UnknownName:
@@ -246,7 +245,7 @@ class Clients:
             return self._without_session(await self.releases.network(release), release)
 
     async def _answering(self, target: str, precision: str) -> Weights:
-        """The newest weights that a name means, for answers of single PNodes."""
+        """Resolves a release, session or model name to the newest weights that inference replicas can load."""
         await self.releases.fresh()
         release = self.releases.named(target)
         if release is not None:
@@ -279,7 +278,7 @@ class Clients:
         )
 
     async def _from_log(self, name: str) -> Owner:
-        """A session as its log says, also that of another orchestrator."""
+        """Finds a session and updates it from its log, even if another orchestrator owns it."""
         await self._sessions.all_fresh()
         return await self._sessions.find_new(name, self._sessions.find)
 
@@ -329,7 +328,7 @@ class Clients:
         )
 
     def _trained(self, target: str, missing: type[DCNRError] = Unavailable) -> Owner:
-        """Find a session by id, or a network's newest session with a commit. Raises ``missing`` if it has none."""
+        """Finds a session by id, or a model's newest session with a commit. Raises ``missing`` if the model has none."""
         try:
             return self._sessions.find(target)
         except UnknownName:
@@ -342,8 +341,7 @@ class Clients:
         return max(owners, key=lambda o: (o.record.created_unix_s, o.id))
 
     def _served(self, target: str) -> Owner:
-        """Find a session by id, or a network's newest session with a commit, else its newest session, else its initial
-        weights."""
+        """Finds a session by id, or a model's newest session with a commit, else its newest session, else its initial weights."""
         if initial := [owner for owner in self._initial.values() if owner.id == target]:
             return initial[0]
         try:
@@ -356,7 +354,7 @@ class Clients:
         return self._without_session(network)
 
     def _without_session(self, network: Network, release: Release | None = None) -> Owner:
-        """Serves the weights of a release, or the initial ones of a network."""
+        """A stand-in owner through which the weights of a release, or a model's initial weights, are served."""
         key = (network.id, "" if release is None else release.id)
         if (known := self._initial.get(key)) is not None:
             return known
@@ -460,7 +458,7 @@ class Clients:
         )
 
     async def _read(self, owner: Owner) -> m.SessionFiles:
-        """The complete log, so that clients can verify the session."""
+        """A session's record and complete log, with access tokens, so that a client can verify or load it."""
         found = await read_entries(self._effects, owner.id, 1)
         try:
             commits = add_up(found).commits

@@ -41,7 +41,7 @@ from dcnr.session.release import release_in
 
 
 class Creation:
-    """See the module's docstring."""
+    """Handles ``CreateSession``: validates the request, writes the session's record, and acquires the session."""
 
     def __init__(self, effects: Effects, sessions: Sessions, releases: StoredReleases) -> None:
         self._effects = effects
@@ -166,8 +166,8 @@ class Creation:
         return learned, InitialCheckpoint(session=owner.id, step=commit.step, manifest=commit.manifest)
 
     async def _copy_source(self, record: Record) -> None:
-        """Copy the initial weights to the new session, so that it does not depend on the source. Those of a release stay where they are:
-        it exists as long as the session. Raises :class:`Unavailable`."""
+        """Copies the initial weights to the new session, so that it does not depend on the source. A release's weights are not copied,
+        because the release exists as long as the session. Raises :class:`Unavailable`."""
         source = record.init
         if source is None:
             return
@@ -194,7 +194,7 @@ class Creation:
     def _record(
         self, network: Network, run: Network, manifest: dataset.Manifest, recipe: Recipe, message: m.CreateSession
     ) -> Record:
-        """Check the dataset against the rewritten network, and record everything that can change a bit."""
+        """Checks the dataset against the rewritten model, and builds the record of everything that can change a bit."""
         context = context_of(run, manifest, recipe)
         run = reading(run, recipe.columns)
         catalogue, node_types = recorded((network, run))

@@ -28,7 +28,7 @@ class Follower:
 
 
 class Followers:
-    """See the module's docstring."""
+    """The open event streams of clients, by request id."""
 
     def __init__(self, effects: Effects, sessions: Sessions, store_health: StoreHealth) -> None:
         self._store_health = store_health
@@ -37,7 +37,7 @@ class Followers:
         self._followers: dict[int, Follower] = {}
 
     def gone(self, request: int) -> None:
-        """A client has closed its stream."""
+        """Forgets a stream that its client has closed."""
         self._followers.pop(request, None)
 
     def follow_all(self, request: int, after: int, *, follow: bool) -> None:

@@ -1,13 +1,14 @@
-"""Finds things by their id or by the beginning of an id."""
+"""Names for people: resolves id prefixes, and derives the display names of imported models."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from dcnr.errors import UnknownName
+from dcnr.session.release import Release
 
 PREFIX_LEAST = 4
-"""Shorter beginnings are refused as probable typing errors."""
+"""Minimum length of an id prefix. Shorter ones are refused as probable typing errors."""
 
 
 def find_id(name: str, known: Iterable[str], what: str, see: str) -> str:
@@ -22,3 +23,15 @@ def find_id(name: str, known: Iterable[str], what: str, see: str) -> str:
     if len(found) != 1:
         raise UnknownName(f"{'ambiguous' if found else 'unknown'} {what} {name!r}: see `{see}`")
     return found[0]
+
+
+def imported_model_names(releases: Iterable[Release]) -> dict[str, str]:
+    """Maps the name of each release to the name under which its model was imported, if it was. ``releases`` must be oldest first."""
+    imported: dict[str, Release] = {}
+    for release in releases:  # A base is older than what was trained from it.
+        origin = release.origin
+        first = release if origin.keys() & {"hub", "folder"} else imported.get(str(origin.get("base")))
+        # A model file with a name of its own may have been trained with `--init-from`.
+        if first is not None and first.network_name == release.network_name:
+            imported[release.name] = first
+    return {name: first.name for name, first in imported.items()}

@@ -1,7 +1,7 @@
-"""Releases: made of uploaded weights or of a checkpoint, promoted, rolled back and deleted.
+"""The model registry: creates releases from uploaded weights or checkpoints, and promotes, rolls back and deletes them.
 
-Every request may be repeated, because a client does that when the answer was lost. All orchestrators of a store write to one log, so a
-decision is taken again when another one was faster.
+Every request is idempotent, because a client retries when the response was lost. All orchestrators of a store append to one log, so a
+decision is made again after a lost race.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id
+from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id, imported_model_names
 from dcnr.orchestrator.series import Series
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
@@ -50,22 +50,22 @@ from dcnr.session.release import (
 )
 
 LOSS_UNIT = 0.001
-"""That of the charter's limit. PNodes of different numeric classes differ by less."""
+"""Unit of the charter's limit on the validation loss. PNodes of different numeric classes differ by less."""
 
 
 class Evaluate(Protocol):
-    """See :meth:`dcnr.orchestrator.inference.serving.Serving.evaluate`."""
+    """Callback that evaluates a checkpoint on the PNodes of one operator."""
 
     def __call__(self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, *, operator: str) -> None: ...
 
 
 class StoredReleases:
-    """See the module's docstring."""
+    """The releases of the store, as read from their shared log, and the handlers of requests about them."""
 
     def __init__(
         self, effects: Effects, sessions: Sessions, evaluate: Evaluate, answers_with: Callable[[str], bool]
     ) -> None:
-        """``answers_with``: whether clients get answers from the release with this id."""
+        """``answers_with`` tells whether the release with an id is being served for inference."""
         self._evaluate = evaluate
         self._answers_with = answers_with
         self._effects = effects
@@ -74,14 +74,14 @@ class StoredReleases:
         self._series = Series(effects, entry_key, self._state.take)
         self._described: dict[str, Release] = {}
         self._unreadable: set[str] = set()
-        """Ids that were reported."""
+        """Ids of the releases that were already reported as unreadable."""
         self._busy_until = effects.awake
-        """Until then, no weights are deleted: a release that is being made may need some that are stored already."""
+        """Time until which no weights are deleted, because a release that is being created may share some that are already stored."""
 
-    # --- which there are ------------------------------------------------------------------------------------
+    # --- lookup ---------------------------------------------------------------------------------------------
 
     async def fresh(self) -> None:
-        """Learn what other orchestrators have written."""
+        """Catches up with the release log, to which other orchestrators write too."""
         await self._series.read()
         await self._describe(self._state.known)
 
@@ -100,11 +100,11 @@ class StoredReleases:
 
     @property
     def _all(self) -> dict[str, Release]:
-        """By id, the oldest first."""
+        """The readable releases by id, oldest first."""
         return {id: self._described[id] for id in self._state.known if id in self._described}
 
     def find(self, name: str) -> Release:
-        """By name, id or unique prefix of an id; ``current`` is the one that was promoted last. Raises :class:`UnknownName`."""
+        """Finds a release by name, id or unique id prefix; ``current`` is the one promoted last. Raises :class:`UnknownName`."""
         known = self._all
         if name == CURRENT:
             if self._state.current not in known:
@@ -114,22 +114,22 @@ class StoredReleases:
         return named[0] if named else known[find_id(name, known, "release", "dcnr model list")]
 
     def named(self, name: str) -> Release | None:
-        """The same; ``None`` if there is none."""
+        """Finds a release like :meth:`find`, but returns ``None`` if there is none."""
         try:
             return self.find(name)
         except UnknownName:
             return None
 
     def weights(self) -> set[Sha256]:
-        """The objects of all releases."""
+        """Hashes of the weight objects of all releases."""
         return {one.sha256 for release in self._all.values() for one in release.weights.values()}
 
     def names_of(self, network: str) -> list[str]:
-        """The releases of a model, the oldest first."""
+        """Names of a model's releases, oldest first."""
         return [release.name for release in self._all.values() if release.network == network]
 
     async def network(self, release: Release) -> Network:
-        """Its model as in the file, which another orchestrator may have registered. Raises :class:`Unavailable` if it cannot be read."""
+        """Loads a release's model as written, before rewrites. Raises :class:`Unavailable` if it cannot be read."""
         network = await self._sessions.load_network(release.network)
         if network is None:
             raise Unavailable(f"the model of release {release.name!r}, {release.network[:12]}, cannot be read")
@@ -141,7 +141,7 @@ class StoredReleases:
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
 
     def _users(self, id: str) -> tuple[str, ...]:
-        """Sessions that began with the release."""
+        """Ids of the sessions that were initialized from the release."""
         return tuple(owner.id for owner in self._sessions.oldest_first() if release_in(owner.record.init) == id)
 
     def _entry(self, id: str) -> m.ReleaseEntry:
@@ -156,28 +156,18 @@ class StoredReleases:
 
     # --- names for people -----------------------------------------------------------------------------------
 
-    def _model_names(self) -> dict[str, str]:
-        """By the name of a release, the name under which its model was imported. Releases of other models are left out."""
-        imported: dict[str, Release] = {}
-        for release in self._all.values():  # A base is older than what was trained from it.
-            first = (
-                release if release.origin.keys() & {"hub", "folder"} else imported.get(str(release.origin.get("base")))
-            )
-            # A model file with a name of its own may have been trained with `--init-from`.
-            if first is not None and first.network_name == release.network_name:
-                imported[release.name] = first
-        return {name: first.name for name, first in imported.items()}
-
     def _model_of(self, id: str) -> str:
         """The name under which the model of a release was imported; '' = it was not imported."""
-        return self._model_names().get(self._described[id].name, "") if id in self._described else ""
+        return (
+            imported_model_names(self._all.values()).get(self._described[id].name, "") if id in self._described else ""
+        )
 
     def model_of_session(self, record: Record) -> str:
         """The name under which the model of a session was imported; '' = it was not imported."""
         base = self.base(record)
         if base is None or base.network_name != record.network_name:
             return ""
-        return self._model_names().get(base.name, "")
+        return imported_model_names(self._all.values()).get(base.name, "")
 
     def init_name(self, record: Record) -> str:
         """The name of the release with which a session began; '' = none."""
@@ -192,7 +182,7 @@ class StoredReleases:
     # --- requests -------------------------------------------------------------------------------------------
 
     async def answer(self, request: int, message: m.Message) -> m.Message:
-        """Raises :class:`DCNRError` to refuse the request."""
+        """Answers a client request about releases. Raises :class:`DCNRError` to refuse it."""
         await self.fresh()
         match message:
             case m.ListReleases(name=""):
@@ -218,8 +208,8 @@ class StoredReleases:
                 raise AssertionError(f"not a request about releases: {type(message).__name__}")
 
     async def _check_new(self, name: str, network: str, data: str = "") -> Network:
-        """The model of a new release. Raises :class:`DCNRError` if there cannot be one with this name. The same one may exist, because
-        a client repeats its request."""
+        """Checks that a release with this name may be created, and returns its model. Raises :class:`DCNRError`. The same release may exist
+        already, because clients retry."""
         found = await self._sessions.find_new(network, self._sessions.find_network)
         self._check_free(name, found.id)
         check_charter(self._effects, found.id, data)
@@ -264,7 +254,7 @@ class StoredReleases:
         return self._made(release)
 
     async def _check_objects(self, request: int, release: Release) -> None:
-        """Read back what was uploaded. Raises :class:`CorruptObject`."""
+        """Verifies the hashes of a release's uploaded objects. Raises :class:`CorruptObject`."""
         sizes = {weights_key(one.sha256): one.size_bytes for one in release.weights.values()}
         if release.tokenizer is not None:
             sizes[tokenizer_key(release.tokenizer.sha256)] = 0
@@ -276,7 +266,7 @@ class StoredReleases:
             self._tell(request, done, release.size_bytes)
 
     def _busy(self) -> None:
-        """Keep the weights that are stored, until the next part of a release is there: each is uploaded with a token of its own."""
+        """Postpones the deletion of weights until the next object of a release can have arrived: each is uploaded with its own token."""
         self._busy_until = Instant(self._effects.awake + self._effects.limits.token_ttl_s)
 
     def _tell(self, request: int, done: int, size: int) -> None:
@@ -288,10 +278,8 @@ class StoredReleases:
         return m.ReleaseProgress(done_bytes=size, size_bytes=size, releases=(self._entry(release.id),))
 
     async def _add(self, release: Release) -> bool:
-        """Let the release exist. Raises :class:`UsageError` if its name was given away meanwhile.
-
-        ``True``: a deleted release has had some of its weights. Another orchestrator, which could not know of this one, may have deleted
-        them."""
+        """Stores a release and logs it. Raises :class:`UsageError` if its name was taken meanwhile. Returns whether it shares weights with
+        a deleted release, which another orchestrator may have deleted without knowing of this one."""
         data, key = release.to_bytes(), description_key(release.id)
         if await self._effects.write(key, data) not in (None, data):
             raise CorruptObject(f"{key} is damaged in the store: delete it there, then create the release again")
@@ -304,7 +292,7 @@ class StoredReleases:
         return not _keys(self._deleted).isdisjoint(_keys([release]))
 
     async def _append(self, do: str, **values: Any) -> bool:
-        """``False`` = another orchestrator was faster, and its entry was taken."""
+        """Appends an entry to the release log; ``False`` = another orchestrator won the race, and its entry was applied instead."""
         return await self._series.append(json_bytes({"do": do, **values}))
 
     # --- promoting ------------------------------------------------------------------------------------------
@@ -430,7 +418,7 @@ class StoredReleases:
         )
 
     def base(self, record: Record) -> Release | None:
-        """The release with which a session began, or one of those whose weights it continues."""
+        """The release from which a session was initialized, directly or through earlier sessions."""
         while record.init is not None:
             if id := release_in(record.init):
                 return self._described.get(id)
@@ -441,7 +429,7 @@ class StoredReleases:
         return None
 
     async def tokenizer(self, owner: Owner) -> TokenizerRef | None:
-        """That of the data with which a session is trained."""
+        """The tokenizer of the dataset with which a session is trained."""
         record = owner.record
         if not record.tokenizer:
             return None
@@ -530,7 +518,7 @@ class StoredReleases:
         return m.ReleaseDeleted(release=id)
 
     async def _remove(self) -> None:
-        """Delete the weights that only deleted releases have. An orchestrator that has ended may have left some."""
+        """Deletes the weights that only deleted releases refer to, including any that an exited orchestrator has left behind."""
         # Somebody may be about to create a session that begins with them.
         await self._effects.pause(self._effects.limits.request_timeout_s)
         while unneeded := await self._unneeded():
@@ -543,17 +531,17 @@ class StoredReleases:
         await self._describe(sorted(self._state.deleted))
         await self.fresh()
         if self._state.known.keys() - self._described.keys():
-            return ()  # Nobody knows what those need that cannot be read.
+            return ()  # An unreadable release may need any of the weights.
         # A session may have been created while its release was deleted.
         used = [release for release in self._deleted if self._users(release.id)]
         return tuple(sorted(_keys(self._deleted) & {*stored} - _keys([*self._all.values(), *used])))
 
     @property
     def _deleted(self) -> list[Release]:
-        """Those whose descriptions were read."""
+        """The deleted releases whose descriptions have been read."""
         return [release for id, release in self._described.items() if id in self._state.deleted]
 
 
 def _keys(releases: Iterable[Release]) -> set[str]:
-    """Of all their weights."""
+    """Store keys of all weights of these releases."""
     return {weights_key(one.sha256) for release in releases for one in release.weights.values()}
