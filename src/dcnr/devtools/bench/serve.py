@@ -187,7 +187,7 @@ class Own:
             for vnode, info in network.vnodes.items()
             for spec in info.parameters
         }
-        self._decoder = decoder.DecoderSpec(network, weights, slots=max(ANSWERS))
+        self._decoder = decoder.Decoder(network, weights, slots=max(ANSWERS))
 
     def read(self, text: list[int]) -> None:
         for slot in range(max(ANSWERS)):
