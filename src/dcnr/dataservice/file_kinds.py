@@ -1,5 +1,4 @@
-"""Decides from files' names and a user's options whether files are read as text or as a table. All lists of extensions are
-here, because several adapters need them."""
+"""Decides from file names and a user's options whether files are text or a table. Has all lists of extensions, for all readers."""
 
 from __future__ import annotations
 
@@ -16,11 +15,11 @@ NUMPY = (".npy", ".npz")
 PARQUET = (".parquet",)
 ARROW = (".arrow",)
 DATA = (".json", ".tab", ".dat", ".data")
-"""Files with these extensions are read as text, but not if they look like a table or like records in JSON."""
+"""Extensions of files that are read as text, but refused if they look like a table or like JSON records."""
 MARKUP = (".html", ".htm", ".xhtml")
 POINTER = b"version https://git-lfs.github.com/spec/"
 POINTED = "a pointer of Git LFS in place of a file: fetch the file itself with `git lfs pull`"
-"""How such a pointer begins, and what it is. It is text, whatever the file's name says."""
+"""Description of a Git LFS pointer file, which begins with ``POINTER`` whatever its extension, for messages."""
 SPREADSHEETS = (".xlsx", ".xlsm", ".xls", ".ods")
 _KINDS = {
     "JSON Lines": RECORDS,
@@ -33,8 +32,7 @@ _OF_PROGRAMS = re.compile(r"\..*|~\$.*|.*~|#.*#|(?:eh)?thumbs\.db|desktop\.ini|i
 
 
 def kind_of(path: PurePath) -> str:
-    """``JSON Lines``, ``parquet``, ``arrow``, ``table``, ``spreadsheet`` or ``text``, by the extension without that of a
-    compression."""
+    """Returns a file's kind by its extension, ignoring compression: JSON Lines, parquet, arrow, table, spreadsheet or text."""
     name = path.name.lower()
     for extension in COMPRESSED:
         name = name.removesuffix(extension)
@@ -52,10 +50,7 @@ def is_of_program(path: PurePath) -> bool:
 
 
 def common_kind(files: Sequence[Path]) -> str:
-    """What all ``files`` are, see :func:`kind_of`. Tables and parquet files together are a ``table``.
-
-    Raises :class:`UsageError` for other mixtures, and for files that no reader takes.
-    """
+    """Returns the kind of all ``files``; tables with parquet are a ``table``. Raises :class:`UsageError` if mixed or unsupported."""
     kinds: dict[str, Path] = {}
     for path in files:
         kinds.setdefault(kind_of(path), path)

@@ -1,4 +1,4 @@
-"""What preparing text and preparing tables have in common: shards, and the choice of the rows that are held out."""
+"""Code shared by the preparation of text and of tables: the prepared dataset, shards, and the choice of held-out rows."""
 
 from __future__ import annotations
 
@@ -19,26 +19,25 @@ VALIDATION_SPLIT = 0.05
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreparedDataset:
-    """A prepared dataset. ``objects`` (key to bytes) are uploaded first, then the manifest, whose sha256 is ``id``."""
+    """A dataset ready for upload: first ``objects`` (store key to bytes), then the manifest, whose sha256 is ``id``."""
 
     id: DatasetId
     manifest: bytes
     objects: Mapping[str, bytes]
     understood: Mapping[str, str] = field(default_factory=dict)
-    """What was found in the data, to be shown to the user: names and values, in order."""
+    """Summary of how the data was interpreted, for the user: headings and values, in order."""
     held_out: NDArray[np.bool_] | None = None
-    """Which rows of a table are validation data, if they were chosen among all."""
+    """Mask of a table's validation rows, if they were split off from the training rows."""
     in_place: PreparedDataset | None = None
-    """The same rows, read from where they are. Preferred if the data service can do that."""
+    """Variant of this dataset that refers to its remote files instead of storing rows. Preferred if the data service can read them."""
     with_columns: Callable[[Mapping[str, Column]], PreparedDataset] | None = None
-    """Of a table: makes the same dataset with other dtypes and shapes of some columns. Raises
-    :class:`~dcnr.errors.InvalidData` if a number would change."""
+    """For tables: rebuilds the dataset with other dtypes and shapes of some columns. Raises ``InvalidData`` if a number would change."""
     left_out: Sequence[str] = ()
     """Columns of a table that are left out because they contain text."""
 
 
 def with_validation(train: PreparedDataset, validation: PreparedDataset) -> PreparedDataset:
-    """Join two datasets of text without held-out parts, whose tokenizers are the same."""
+    """Merge two text datasets with the same tokenizer and no validation split into one, with the second as its validation split."""
     one, other = Manifest.from_bytes(train.manifest), Manifest.from_bytes(validation.manifest)
     manifest = replace(
         one,
@@ -62,7 +61,7 @@ def with_validation(train: PreparedDataset, validation: PreparedDataset) -> Prep
 
 
 class _LazyUnion(Mapping[str, bytes]):
-    """Reads objects when they are needed, because they may be larger than the memory."""
+    """Union of mappings that reads values lazily, because a dataset's objects may be larger than memory."""
 
     def __init__(self, *parts: Mapping[str, bytes]) -> None:
         self._parts = {key: part for part in parts for key in part}
@@ -83,14 +82,14 @@ def check_split(split: float) -> None:
 
 
 def held_out(contents: Iterable[bytes | memoryview], split: float, count: int) -> NDArray[np.bool_]:
-    """Which of ``contents`` are validation data: those with the lowest hashes, so that equal ones are on the same side. Their number is as
-    near to the share ``split`` as that allows, and there is at least one on each side if there are different ones."""
+    """Returns the validation mask: about ``split`` of ``contents``, by lowest hash. Equal ones stay together; different ones fill both
+    sides."""
     hashes = np.fromiter(
         (int.from_bytes(hashlib.sha256(content).digest()[:4], "big") for content in contents), np.uint32, count
     )
     values, counts = np.unique(hashes, return_counts=True)
     wanted = split * count
-    # What occurs more often than is wanted in all would be too much.
+    # A value that alone occurs more often than the whole validation split should have is never held out.
     fits = counts <= max(wanted, counts.min())
     last = values[fits][np.abs(np.cumsum(counts[fits]) - wanted).argmin()]
     chosen: NDArray[np.bool_] = (hashes <= last) & ~np.isin(hashes, values[~fits])

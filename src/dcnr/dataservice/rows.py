@@ -1,4 +1,4 @@
-"""Reads rows of datasets from their shards: for the data service, and for PNodes that read tables elsewhere themselves."""
+"""Reads examples ("rows") from the shards of datasets, for the data service and for PNodes that read remote tables directly."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from dcnr.runtime.ports import ColumnData, Tables
 from dcnr.session.dataset import Column, Manifest, Shard, input_column, shard_key
 
 PAGE_BYTES = 256 << 10
-"""Bytes that are read at a time: little compared with the latency of a network, much compared with a row of text."""
+"""Page size of the shard cache: quick to transfer compared with network latency, large compared with a token sequence."""
 ROWS_AT_ONCE = 1000
-"""Rows that are read before other tasks on the loop can run: about 10 ms."""
+"""Rows that are read before yielding to the event loop: about 10 ms."""
 _Get = Callable[[Sha256, int, int | None], Awaitable[bytes]]
-"""(sha256, start, length) to a range of a shard; ``None`` = to its end."""
+"""Fetches a byte range of a shard: (sha256, start, length or ``None`` for the rest)."""
 _Read = Callable[[Sha256, int, int, int], Awaitable[bytes]]
-"""(sha256, size of the shard, start, length) to a range."""
+"""Reads a byte range of a shard through the page cache: (sha256, shard size, start, length)."""
 
 
 class RowReader:
-    """Reads rows from shards in a store, and from those of tables that stay where they are."""
+    """Reads examples from shards in a store, and from those of remote tables."""
 
     def __init__(
         self, get: Callable[[str, int, int | None], Awaitable[bytes]], tables: Tables | None, limits: Limits
@@ -44,7 +44,7 @@ class RowReader:
         self._elsewhere = _CheckedReader(limits.shard_cache_bytes)
 
     async def rows(self, manifest: Manifest, ref: RowsRef) -> list[ColumnData]:
-        """See :meth:`dcnr.dataservice.service.DataService.rows`."""
+        """Returns the examples that ``ref`` names, as one array of shape [rows, ...] per requested column."""
         offered = manifest.columns_for(ref.context)
         columns = {name: input_column(offered, name) for name in ref.columns}
         total = manifest.rows(ref.split, ref.context)
@@ -76,8 +76,8 @@ class RowReader:
         return answers
 
     async def probe(self, manifest: Manifest) -> None:
-        """Read the first shard, and some rows of every other column of a table elsewhere. Raises their errors, and
-        :class:`Unavailable` if a repetition may succeed: its user waits, and can do something else."""
+        """Test-read the first shard, and some rows of a remote table's other columns. Transient errors become :class:`Unavailable`, which
+        is not retried, because a user is waiting."""
         shard, column = manifest.train.shards[0][0], manifest.stored[0]
         try:
             await self._reader(manifest)(shard.sha256, shard.count * column.row_bytes, 0, 1)
@@ -87,7 +87,7 @@ class RowReader:
             raise Unavailable(str(error)) from error
 
     def _reader(self, manifest: Manifest) -> _Read:
-        """Reads ranges of the manifest's shards."""
+        """Returns the function that reads byte ranges of this dataset's shards."""
 
         async def stored(sha256: Sha256, start: int, length: int | None) -> bytes:
             return await self._get(shard_key(sha256), start, length)
@@ -105,10 +105,7 @@ class RowReader:
 
 
 class _CheckedReader:
-    """Reads ranges of shards whose hashes were checked, through a cache of pages (least recently used first out).
-
-    Requests do not wait for each other, so a slow server delays only the rows of its own tables.
-    """
+    """LRU page cache over shards that are verified already. Reads run concurrently, so a slow server delays only its own tables."""
 
     def __init__(self, cache_bytes: int) -> None:
         self._pages_kept = max(1, cache_bytes // PAGE_BYTES)
@@ -149,7 +146,7 @@ class _CheckedReader:
 
 
 class _ShardReader(_CheckedReader):
-    """Reads shards of the store. Checks each sha256 once."""
+    """Page cache over shards in the store, which verifies each shard's sha256 at first use."""
 
     def __init__(self, cache_bytes: int) -> None:
         super().__init__(cache_bytes)

@@ -1,9 +1,8 @@
-"""The data service of an orchestrator: datasets, rows and state objects in a store. It does not include the transport.
+"""The data service of an orchestrator: serves datasets, examples ("rows") and state objects from a store, independent of the transport.
 
-PNodes need no access to the store. They bring a token for the objects of one session or the rows of one dataset
-(:mod:`dcnr.session.tokens`). The hash of every content-addressed object is checked. A shard is read completely and hashed
-when it is first used; after that only the necessary pieces are read, through a small cache. State objects, which may be
-larger than an orchestrator's memory, are transferred chunk by chunk.
+PNodes need no store access, only a token for one session's objects or one dataset's rows (:mod:`dcnr.session.tokens`). The hash of every
+content-addressed object is verified. A shard is read and hashed whole at first use, and then in pages through a small cache. State objects,
+which may be larger than an orchestrator's memory, are streamed in chunks.
 """
 
 from __future__ import annotations
@@ -40,9 +39,9 @@ from dcnr.trust.evidence import PREFIX, description_key
 
 MANIFESTS_KEPT = 64
 SHARDS_SEEN = 50_000
-"""More than a manifest can name."""
+"""Capacity of the cache of verified shards: more than a manifest can name."""
 SHARDS_AT_ONCE = 32
-"""Shards that are looked for at the same time, because a bucket takes some 10 ms for each."""
+"""Shards that are checked concurrently, because a bucket takes some 10 ms for each."""
 _TOKEN_BYTES_MOST = max(ITEM_BYTES[dtype] for dtype in TEXT_DTYPES)
 _ADDED = "datasets/added/"
 _SESSION_OBJECT = re.compile(r"sessions/([A-Za-z0-9_-]+)/objects/([0-9a-f]{64})\.safetensors")
@@ -53,10 +52,9 @@ _DATASET_OBJECT = re.compile(r"datasets/shards/([0-9a-f]{64})\.(bin|json)")
 
 
 class DataService:
-    """Implements :class:`dcnr.runtime.ports.DataService`.
+    """Serves datasets and state objects from a store, against tokens. Implements :class:`dcnr.runtime.ports.DataService`.
 
-    The objects ``datasets/added/<n>`` contain the ids of datasets in the order in which they were added, so that the
-    newest one of a name can be found.
+    The objects ``datasets/added/<n>`` contain dataset ids in the order of their addition, so that a name resolves to the newest one.
     """
 
     def __init__(
@@ -71,12 +69,11 @@ class DataService:
     ) -> None:
         """``secret`` and ``clock`` (monotonic seconds) must be those with which tokens are created.
 
-        ``unfinished`` returns the unfinished sessions that read a dataset; ``None`` = there are none. ``tables`` reads tables
-        that stay where they are; ``None`` = datasets with such tables are refused. ``refused`` gets
-        :class:`~dcnr.machine.ObjectRefused`.
+        ``unfinished`` returns the unfinished sessions that read a dataset; ``None`` = there are none. ``tables`` reads remote tables;
+        ``None`` = datasets with such tables are refused. ``refused`` gets :class:`~dcnr.machine.ObjectRefused` for each bad upload.
         """
         self._reading = asyncio.Semaphore(2)
-        """Limits the shards that are read at the same time to check them."""
+        """Bounds the number of shards that are read concurrently for verification."""
         self._mending = asyncio.Lock()
         """Allows one repair of a damaged object at a time."""
         self._store = store
@@ -86,23 +83,20 @@ class DataService:
         self._unfinished = unfinished
         self._refused = refused
         self._changing = asyncio.Lock()
-        """Datasets are added and deleted one at a time, so that no shard is deleted while a manifest with it is checked."""
+        """Serializes adding and deleting datasets, so that no shard is deleted while a manifest that names it is checked."""
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._rows = RowReader(store.get, tables, limits)
         self._seen: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
-        """Shards whose hashes were checked, so that a large dataset need not be read again when it is registered."""
+        """Verified shards with their highest tokens, so that a large dataset need not be read again when it is registered."""
 
     # --- rows ----------------------------------------------------------------------------------------------
 
     async def rows(self, ref: RowsRef) -> list[ColumnData]:
-        """One column of shape [rows, ...] per name in ``ref.columns``, in that order.
+        """Returns the examples that ``ref`` names: one column of shape [rows, ...] per name in ``ref.columns``, in that order.
 
-        A name that the dataset lacks means its first column (:func:`~dcnr.session.dataset.input_column`), which is returned
-        under the requested name. Whether that is allowed was checked when the session was created.
-
-        Raises :class:`Refused` for a wrong token, :class:`InvalidData` for rows that do not exist,
-        :class:`CorruptObject` with the name of a damaged shard, :class:`NotFound`,
-        :class:`StoreUnavailable`.
+        A name that the dataset lacks means its first column (:func:`~dcnr.session.dataset.input_column`); the session's creation checked
+        that this is allowed. Raises :class:`Refused` for a wrong token, :class:`InvalidData` for rows that do not exist,
+        :class:`CorruptObject` with the name of a damaged shard, :class:`NotFound` and :class:`StoreUnavailable`.
         """
         tokens.check(self._secret, ref.token, f"rows/{ref.dataset}", self._clock())
         return await self._rows.rows(await self._manifest(ref.dataset), ref)
@@ -110,8 +104,7 @@ class DataService:
     # --- objects -------------------------------------------------------------------------------------------
 
     async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
-        """Size and chunks of a state object (with a token for its session), or of a shard, a tokenizer or the weights of a release
-        (without a token).
+        """Returns size and chunks of a state object (with its session's token), or of a shard, tokenizer or release weights (no token).
 
         Raises :class:`CorruptObject` after the last chunk if the hash is wrong. With a ``start``, only the reader can check it.
         """
@@ -119,20 +112,18 @@ class DataService:
         return await self._store.size(key), self._rest(key, start) if start else self._chunks(key, sha256)
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
-        """Size and short-lived address of an object, with the same token as for :meth:`get_object`.
+        """Returns the size and a presigned URL of an object, with the same token as :meth:`get_object`. The reader must check the hash.
 
-        The reader must check the hash. Uploads cannot work this way, because bytes with a wrong hash must be refused before
-        anyone can read them (docs/design/adr/0011-s3-store.md).
+        Uploads are never presigned, because bytes with a wrong hash must be refused before anyone can read them (ADR 0011).
         """
         self._allowed(key, token, "read")
         url = await self._store.signed_get(key, self._limits.signed_ttl_s)
         return None if url is None else (await self._store.size(key), url)
 
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
-        """Store an object. Succeeds if it already exists. An existing damaged object is replaced.
+        """Store an object, idempotently. An existing damaged object is replaced.
 
-        Raises :class:`CorruptObject` if the hash of the bytes is not the sha256 in ``key``, and :class:`InvalidData` or
-        :class:`WireError` for a wrong size.
+        Raises :class:`CorruptObject` if the hash is not the one in ``key``, :class:`InvalidData` or :class:`WireError` for a wrong size.
         """
         sha256 = self._allowed(key, token, "write")
         most = self._limits.shard_bytes if key.startswith("datasets/") else self._limits.object_bytes
@@ -207,7 +198,7 @@ class DataService:
             start += len(chunk)
 
     def _allowed(self, key: str, token: str, right: str) -> Sha256:
-        """The sha256 in ``key``. Raises :class:`Refused` if the service does not offer the object or the token is wrong."""
+        """Authorize access to an object, and return the sha256 in ``key``. Raises :class:`Refused` for an unknown key or a wrong token."""
         if match := _SESSION_OBJECT.fullmatch(key):
             tokens.check(self._secret, token, f"objects/{match[1]}/{right}", self._clock())
             return Sha256(match[2])
@@ -221,7 +212,7 @@ class DataService:
             return Sha256(match[1])
         if match := _DATASET_OBJECT.fullmatch(key):
             return Sha256(match[1])
-        # Whoever belongs to the community may check the evidence of a wrong result.
+        # Any member of the community may check the evidence of a wrong result.
         if right == "read" and (match := _EVIDENCE.fullmatch(key)):
             return Sha256(match[1])
         raise Refused(f"{key!r} is not an object of the data service")
@@ -229,10 +220,10 @@ class DataService:
     # --- datasets ------------------------------------------------------------------------------------------
 
     async def create_dataset(self, manifest: bytes) -> str:
-        """Register a dataset whose shards have been uploaded, and return its id. It may already be registered.
+        """Register a dataset whose shards have been uploaded, and return its id. Idempotent.
 
-        Every shard is read and checked: sha256, size, tokens within the vocabulary. Of tables that stay elsewhere, some
-        rows of each column are read. Raises :class:`InvalidData`, and the errors of :class:`~dcnr.runtime.ports.Tables`.
+        Every shard is read and checked: sha256, size, tokens within the vocabulary. Of remote tables, some rows of each column are read.
+        Raises :class:`InvalidData`, and the errors of :class:`~dcnr.runtime.ports.Tables`.
         """
         if len(manifest) > self._limits.control_bytes:
             raise InvalidData(
@@ -271,10 +262,7 @@ class DataService:
         await self._create_or_mend(manifest_key(parsed.id), Sha256(parsed.id), _in_one(manifest))
 
     async def get_dataset(self, name: str) -> tuple[str, bytes]:
-        """Find a dataset by id, name (then the newest) or unique prefix of the id.
-
-        Raises :class:`NotFound`, or :class:`InvalidData` for an ambiguous prefix.
-        """
+        """Find a dataset by id, name (the newest) or id prefix. Raises :class:`NotFound`, or :class:`InvalidData` if ambiguous."""
         if is_sha256(name):
             return name, (await self._manifest(name)).to_bytes()
         datasets = await self.list_datasets()
@@ -332,9 +320,7 @@ class DataService:
             await self._store.put_hint(f"{DELETED}{dataset}", b"")
 
     async def get_evidence(self, name: str) -> bytes:
-        """Find the evidence of a wrong result by its id, or a unique prefix. Returns the signed description.
-
-        Raises :class:`NotFound`, or :class:`InvalidData` for an ambiguous prefix."""
+        """Returns the signed evidence of a wrong result, by id or prefix. Raises :class:`NotFound`, or :class:`InvalidData` if ambiguous."""
         keys = await self._store.list(PREFIX)
         known = {id for key in keys if key == description_key(id := key.removeprefix(PREFIX).partition("/")[0])}
         matches = sorted(id for id in known if name and id.startswith(name))
@@ -409,11 +395,11 @@ class DataService:
 
 
 class _TokenMaxima:
-    """What is known of a shard's bytes after they have passed once."""
+    """The highest token id in a shard, computed while its bytes stream past, to check it against the vocabulary."""
 
     def __init__(self) -> None:
         self.highest = dict.fromkeys(TEXT_DTYPES, 0)
-        """The highest number for each dtype of tokens."""
+        """Highest value in the shard, for each token dtype as which its bytes may be read."""
 
     async def passing(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         rest = b""

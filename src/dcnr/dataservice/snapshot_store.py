@@ -1,4 +1,4 @@
-"""Lets other PNodes store states here and read them, so that the loss of one PNode does not lose states."""
+"""The snapshot store of a PNode: holds replicas of other PNodes' peer snapshots, so that losing one PNode loses no state."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ T = TypeVar("T")
 
 
 class SnapshotStore:
-    """Implements :class:`dcnr.runtime.ports.ObjectService` over a PNode's home, for sessions that :meth:`admit` names."""
+    """Serves and accepts peer snapshots in a PNode's home, for admitted sessions. Implements :class:`dcnr.runtime.ports.ObjectService`."""
 
     def __init__(self, home: Home, limits: Limits, pacer: Pacer | None = None, down: Pacer | None = None) -> None:
-        """``pacer`` limits the rate of what others read here, ``down`` that of what they store."""
+        """``pacer`` limits the rate at which peers read from this PNode, ``down`` the rate at which they write to it."""
         self._home = home
         self._pacer = pacer or Pacer()
         self._down = down or Pacer()
@@ -36,8 +36,7 @@ class SnapshotStore:
         """Limits concurrent uploads to this PNode."""
 
     def admit(self, session: SessionId, token: str) -> None:
-        """Give ``token`` access to the session's states; '' = end all access. The previous token remains valid, because some
-        PNodes still use it after a change of the owner."""
+        """Grant ``token`` access to a session's states; '' = revoke all. The previous token stays valid, as PNodes use it after a takeover."""
         before = self._tokens.pop(session, ())
         if token:
             self._tokens[session] = (*(t for t in before if t != token), token)[-_TOKENS:]
@@ -51,8 +50,7 @@ class SnapshotStore:
         return len(data), self._chunks(data, start)
 
     def _find(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        """Read a state that is kept for others, or one of this PNode's own, whose VNodes may have moved, or a tensor that it has
-        received."""
+        """Read a replica held for a peer, one of this PNode's own snapshots (its VNodes may have moved), or a retained input tensor."""
         for read in (self._home.peer_snapshot, self._home.snapshot, self._home.retained):
             if (found := read(session, sha256)) is not None:
                 return found
@@ -120,7 +118,7 @@ class SnapshotStore:
 
 
 class WithholdingSnapshotStore(SnapshotStore):
-    """That of a PNode which misbehaves on purpose: it takes what it is to keep, and never returns anything."""
+    """Snapshot store of a PNode that misbehaves on purpose: it accepts snapshots, but never returns any."""
 
     def _find(self, session: SessionId, sha256: Sha256) -> None:
         return None

@@ -1,8 +1,4 @@
-"""Fields of ``config.json`` that belong to no family.
-
-``transformers`` reads some fields in the code that all models share (attention masks, KV cache, rotary embeddings, loading), so they
-change the result of any model that has them.
-"""
+"""Checks the ``config.json`` fields that the shared code of ``transformers`` reads (masks, KV cache, RoPE, loading) for any family."""
 
 from __future__ import annotations
 
@@ -26,11 +22,11 @@ _RESTRICTED: Mapping[str, tuple[tuple[Any, ...], str]] = {
 }
 """Per field, the supported values and their description in a refusal."""
 _CACHE_WINDOWS = ("sliding_window", "attention_chunk_size")
-"""``transformers`` cuts the KV cache to this many positions, also in a family whose attention has no window."""
+"""Fields to whose value ``transformers`` truncates the KV cache, even in a family without sliding-window attention."""
 DROPOUT = frozenset(
     ["attention_dropout", "attn_pdrop", "embd_pdrop", "embedding_dropout", "resid_pdrop", "residual_dropout"]
 )
-"""The dropout rates of all supported families."""
+"""Names of the dropout fields of all supported families."""
 _HARMLESS = frozenset(
     [
         "_attn_implementation_autoset",
@@ -79,6 +75,6 @@ def check_common(values: Mapping[str, Any], known: Collection[str], context: int
 
 
 def unknown_fields(values: Mapping[str, Any], known: Collection[str]) -> tuple[str, ...]:
-    """The fields that have a value and whose effect is not known. ``known``: the fields of the model's family."""
+    """Returns the non-null fields of a ``config.json`` whose effect is unknown. ``known``: the fields of the model's family."""
     understood = {*known, *_RESTRICTED, *_CACHE_WINDOWS, *DROPOUT, *_HARMLESS, *GENERATION_FIELDS}
     return tuple(name for name, value in values.items() if value is not None and name not in understood)

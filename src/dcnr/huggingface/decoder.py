@@ -1,6 +1,6 @@
-"""What all supported families have in common: a :class:`DecoderSpec` describes a model in full, and :func:`build` makes its graph.
+"""Family-independent description of a decoder-only transformer (:class:`DecoderSpec`), and the graph that :func:`build` makes of it.
 
-The ids of the graph's nodes are fixed, because the names of tensors are assigned to them (:mod:`.families`).
+The ids of the graph's nodes are fixed, because checkpoint tensors are mapped to them (:mod:`.families`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dcnr.model.node_type import INIT_STD
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rope:
-    """Rotary positions. ``kind``: ``linear``, ``llama3`` or ``yarn``, as in the node type ``attention``; '' = not stretched."""
+    """Rotary position embedding (RoPE). ``kind``: the scaling method ``linear``, ``llama3`` or ``yarn``; '' = no scaling."""
 
     theta: float
     kind: str = ""
@@ -26,10 +26,10 @@ class Rope:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LayerSpec:
-    """What may differ from block to block."""
+    """Attention settings that may differ between transformer blocks: RoPE, sliding window and scale."""
 
     rope: Rope | None
-    """``None`` = the positions are learned."""
+    """RoPE settings of the block; ``None`` = the model has learned position embeddings."""
     window: int | None = None
     scale: float
     """Factor of the attention scores."""
@@ -37,25 +37,25 @@ class LayerSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DecoderSpec:
-    """A decoder with norms before its attention and its feed-forward."""
+    """Architecture of a pre-norm, decoder-only transformer."""
 
     vocab: int
     dim: int
     positions: int
-    """The longest sequence."""
+    """Maximum sequence length."""
     layers: tuple[LayerSpec, ...]
     heads: int
     kv_heads: int
     head_dim: int
     hidden: int
-    """Width of the feed-forward."""
+    """Intermediate size of the feed-forward network."""
     activation: str
-    """``relu``, ``silu``, ``gelu`` or ``gelu_tanh``."""
+    """Activation of the feed-forward network: ``relu``, ``silu``, ``gelu`` or ``gelu_tanh``."""
     gated: bool
     fused: bool
-    """Whether value and gate are one linear layer, with the node type ``swiglu`` behind it."""
+    """Whether the up and gate projections are one linear layer, followed by the node type ``swiglu``."""
     norm: str
-    """``layernorm`` or ``rmsnorm``."""
+    """Node type of all norms: ``layernorm`` or ``rmsnorm``."""
     eps: float
     learned_positions: bool
     qkv_bias: bool
@@ -68,23 +68,20 @@ class DecoderSpec:
     tied: bool
 
     def within(self, context: int) -> DecoderSpec:
-        """The same without windows that this context never leaves, because attention is faster without them.
-
-        It is then only the same for sequences up to the length of these windows, which becomes the longest one.
-        """
+        """Drops sliding windows of at least ``context``, as attention is faster without. The smallest of them becomes the maximum length."""
         unused = [layer.window for layer in self.layers if layer.window is not None and layer.window >= context]
         layers = (replace(layer, window=None) if layer.window in unused else layer for layer in self.layers)
         return replace(self, positions=min([self.positions, *unused]), layers=tuple(layers))
 
 
 def usual_scale(head_dim: int, rope: Rope | None) -> float:
-    """What the node type ``attention`` takes without ``scale``."""
+    """Returns the default scale of attention scores: 1/sqrt(head_dim), with YaRN's correction."""
     sharper = 0.1 * math.log(rope.factor) + 1.0 if rope is not None and rope.kind == "yarn" else 1.0
     return sharper**2 / math.sqrt(head_dim)
 
 
 def build(decoder: DecoderSpec, name: str, context: int) -> Graph:
-    """The graph, with ends and kernel groups as in :mod:`dcnr.model.templates`."""
+    """Build a decoder's graph, with the inputs, outputs and kernel groups of :mod:`dcnr.model.templates`."""
     graph = Graph(name)
     residual_std = INIT_STD / math.sqrt(2 * len(decoder.layers))
     alias = "token_embedding" if decoder.tied else None
@@ -132,7 +129,7 @@ def build(decoder: DecoderSpec, name: str, context: int) -> Graph:
 
 
 def _attention(decoder: DecoderSpec, layer: LayerSpec) -> Mapping[str, Any]:
-    """Config of a block's ``attention``, without what has the usual value."""
+    """Returns the config of a block's ``attention`` node, without default values."""
     config: dict[str, Any] = {
         "num_heads": decoder.heads,
         "num_kv_heads": decoder.kv_heads,
@@ -157,7 +154,7 @@ def _attention(decoder: DecoderSpec, layer: LayerSpec) -> Mapping[str, Any]:
 
 
 def _feed_forward(graph: Graph, decoder: DecoderSpec, x: Symbol, block: str) -> Symbol:
-    """The wide part: [T, dim] -> [T, hidden]."""
+    """Add the up projection, gate and activation of a feed-forward network: [T, dim] -> [T, hidden]."""
     wide: dict[str, Any] = {"out_dim": decoder.hidden, "bias": decoder.feed_forward_bias}
     if not decoder.gated:
         return _activated(graph, decoder.activation, graph.linear(x, id=f"{block}_up", **wide))
@@ -182,7 +179,7 @@ def _activated(graph: Graph, activation: str, x: Symbol) -> Symbol:
 
 
 def shown_size(parameters: int) -> str:
-    """As in the names of models: ``124m``, ``1.2b``."""
+    """Formats a parameter count as in model names: ``124m``, ``1.2b``."""
     for unit, letter in ((10**9, "b"), (10**6, "m"), (10**3, "k")):
         if parameters >= unit:
             # Whole numbers from 10 on, and one decimal below.

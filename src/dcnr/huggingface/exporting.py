@@ -42,12 +42,10 @@ def write_pretrained(
     licence: str = "",
     shard_bytes: int = SHARD_BYTES,
 ) -> str:
-    """Write a model with its weights, tokenizer and defaults into ``folder``, which is created.
+    """Write a model with its weights, tokenizer and generation defaults into ``folder``, which is created. Returns the prevailing dtype.
 
-    ``weights`` gives the parameters of a VNode by name; it is called once for each VNode that has any. Arrays of dtype ``uint16``
-    have the bits of bfloat16 numbers. ``generation`` has the names of ``generation_config.json``. Returns the dtype of most weights.
-
-    Raises :class:`~dcnr.errors.InvalidNetwork` with the reason if the model belongs to none of the families,
+    ``weights`` is called once for each VNode with parameters; ``uint16`` arrays hold bfloat16 bits. ``generation`` has the fields of
+    ``generation_config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` with the reason if the model belongs to no family,
     :class:`~dcnr.errors.UsageError` if the folder has a model already, and ``OSError`` if it cannot be written.
     """
     network = analyse(definition)
@@ -90,7 +88,7 @@ def write_pretrained(
         **{name: defaults.get(name) for name in ("bos_token_id", "eos_token_id", "pad_token_id")},
         "torch_dtype": _TORCH_DTYPES[largest],
     }
-    # At the end, so that nobody takes a folder for whole that is not.
+    # Written last, so that an incomplete folder is never taken for a model.
     _write_json(folder / CONFIG, config)
     return _TORCH_DTYPES[largest]
 
@@ -119,13 +117,13 @@ class _FamilyMatch:
     family: Family
     config: Mapping[str, Any]
     written: DecoderSpec
-    """What ``config`` describes. It may have biases that the model lacks, which are zero."""
+    """The architecture that ``config`` describes. It may have biases that the model lacks, which are written as zeros."""
     nodes: Mapping[VNodeId, VNodeId]
-    """Of the model, by those of the graph that follows from ``written``."""
+    """The model's VNode ids, by the standard ids in the graph that is built from ``written``."""
 
 
 def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
-    """The family to which a model belongs with its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
+    """Find the family of a model and its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
     found = described(network)
     context = network.definition.inputs[0].shape[0]
     nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
@@ -161,7 +159,7 @@ def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
 
 
 def _differences(found: Any, expected: Any, where: str = "") -> Iterator[str]:
-    """Between two descriptions, in words."""
+    """Yields the differences between two decoder descriptions, as text for the user."""
     if is_dataclass(found) and is_dataclass(expected):
         for field in fields(found):
             if field.name not in _BIASES or getattr(found, field.name):

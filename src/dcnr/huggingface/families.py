@@ -1,8 +1,6 @@
-"""The supported families: what fields of their ``config.json`` mean, and the names of their tensors.
+"""The supported model families (:data:`FAMILIES`): the meaning of their ``config.json`` fields, and the names of their tensors.
 
-A family is a row of :data:`FAMILIES`. Each is used in both directions: :meth:`Family.read` makes a description of a
-configuration and :meth:`Family.write` the configuration again; :func:`tensors` assigns the tensors of the files to
-parameters of the graph.
+:meth:`Family.read` and :meth:`Family.write` convert between a config and a ``DecoderSpec``; :func:`tensors` maps tensors to parameters.
 """
 
 from __future__ import annotations
@@ -37,58 +35,55 @@ ACTIVATIONS = {
 }
 _WRITTEN_ACTIVATIONS = {"gelu": "gelu", "gelu_tanh": "gelu_pytorch_tanh", "silu": "silu", "relu": "relu"}
 LAYERS_MOST = 1000
-"""Several times as many as in the deepest published models. A wrong number would take all memory."""
+"""Limit for the layer count, several times that of the deepest published models. A wrong count would exhaust memory."""
 QK_EPS = 1e-6
 """The epsilon of the node type ``attention`` for the norm of queries and keys."""
 _SLIDING, _FULL = "sliding_attention", "full_attention"
 _PATTERN = 6
-"""Of Gemma 3: one block in this many attends to everything."""
+"""Default sliding-window pattern of Gemma 3: one block in this many has full attention."""
 LOCAL_THETA, GLOBAL_THETA = 10_000.0, 1_000_000.0
-"""Of Gemma 3, for blocks with and without a window."""
+"""Default RoPE bases of Gemma 3, for blocks with and without a sliding window."""
 
 Bias = str | bool
-"""The name of the field that decides, or what always holds."""
+"""Whether a layer has a bias: the name of the config field that decides it, or a constant."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Family:
-    """A row of :data:`FAMILIES`."""
+    """A model family of ``transformers``, such as Llama: how its config and tensors map to a ``DecoderSpec``."""
 
     model_type: str
     architecture: str
-    """The class of ``transformers`` with a head for text."""
+    """Name of the family's causal LM class in ``transformers``."""
     defaults: Mapping[str, Any]
-    """Of the fields that it has besides those that all must give (``fields.REQUIRED``)."""
+    """Default values of the family's config fields, other than those that every config must give (``fields.REQUIRED``)."""
     names: Mapping[str, str] = field(default_factory=dict)
-    """How it names fields that have another name in most families."""
+    """The family's own names for config fields, by the name that most families use."""
     refused: tuple[str, ...] = ()
-    """Fields for something that is not supported. They must be false or null."""
+    """Config fields that enable unsupported features. They must be false or null."""
     norm: str = "rmsnorm"
     eps: str = "rms_norm_eps"
-    """Name of the field."""
+    """Name of the config field with the epsilon of the norms."""
     gated: bool = True
     biases: tuple[Bias, Bias, Bias] = (False, False, False)
-    """Of queries, keys and values; of the attention's output; and of the feed-forward."""
+    """Biases of the QKV projections, of the attention's output projection, and of the feed-forward network."""
     activation: str = "hidden_act"
-    """Name of the field."""
+    """Name of the config field with the activation function."""
     gelu_is_tanh: bool = False
-    """Whether ``gelu`` means the approximation."""
+    """Whether the activation ``gelu`` means the tanh approximation."""
     learned_positions: bool = False
     qk_norm: bool = False
     end_norms: bool = False
     windows: str = ""
-    """Which blocks have a window: '' = none, ``all``, ``late`` = from a certain one on, ``pattern`` = five of six.
-
-    In a family with the field ``layer_types``, that field overrides this rule.
-    """
+    """Blocks with a sliding window, unless ``layer_types`` lists them: '' = none, ``all``, ``late`` = the last ones, ``pattern`` = 5 of 6."""
     scaled_embedding: bool = False
-    """Whether embeddings are multiplied by the root of their size."""
+    """Whether embeddings are multiplied by the square root of the hidden size."""
     gain_from_one: bool = False
-    """Whether the files have gains of norms minus 1."""
+    """Whether the files store norm weights minus 1, as Gemma's do."""
     prefix: str = "model"
-    """Of all tensors but the head. Files of models that were saved without a head leave it out."""
+    """Prefix of all tensor names except the head's. Models that were saved without a head omit it."""
     tensors: Mapping[str, str] = field(default_factory=dict)
-    """Names of its tensors, if they are not those of Llama (:data:`_TENSORS`)."""
+    """The family's tensor names where they differ from Llama's (:data:`_TENSORS`)."""
     transposed: bool = False
     """Whether weights of linear layers are [in, out] in the files."""
 
@@ -98,7 +93,7 @@ class Family:
         return ConfigFields(values, self.defaults, self.names)
 
     def read(self, fields: ConfigFields) -> DecoderSpec:
-        """Raises :class:`~dcnr.errors.InvalidNetwork` for what is not supported."""
+        """Returns the architecture that a config describes. Raises :class:`~dcnr.errors.InvalidNetwork` for unsupported values."""
         dim, heads = fields.size("hidden_size"), fields.size("num_attention_heads")
         count = fields.size("num_hidden_layers", LAYERS_MOST)
         head_dim = fields.optional_size("head_dim")
@@ -132,7 +127,7 @@ class Family:
             hidden=fields.optional_size("intermediate_size") or 4 * dim,
             activation="gelu_tanh" if self.gelu_is_tanh and activation == "gelu" else activation,
             gated=self.gated,
-            # One product instead of two is faster.
+            # One matrix multiplication instead of two is faster.
             fused=self.gated and activation == "silu",
             norm=self.norm,
             eps=eps,
@@ -163,7 +158,7 @@ class Family:
         )
 
     def _windows(self, fields: ConfigFields, count: int) -> tuple[int | None, ...]:
-        """Per block, the number of positions that it attends to."""
+        """Returns the sliding window size of each block; ``None`` = full attention."""
         if not self.windows or (self.windows == "late" and not fields.flag("use_sliding_window")):
             return (None,) * count
         window = fields.optional_size("sliding_window")
@@ -183,7 +178,7 @@ class Family:
         return tuple(window if kind == _SLIDING else None for kind in kinds)
 
     def _ropes(self, fields: ConfigFields) -> tuple[tuple[Rope, float], tuple[Rope, float]]:
-        """For blocks without and with a window, each with the factor of the scores."""
+        """Returns the RoPE settings and the factor of the attention scores, for blocks without and with a sliding window."""
         positions = fields.size("max_position_embeddings")
         # Old files have two fields, new ones have one.
         name = "rope_scaling" if fields.value("rope_scaling") else "rope_parameters"
@@ -212,7 +207,7 @@ class Family:
     # --- to config.json ---
 
     def write(self, decoder: DecoderSpec) -> dict[str, Any]:
-        """The configuration that comes closest. It is that of ``decoder`` if :meth:`read` gives an equal one."""
+        """Returns this family's closest config for ``decoder``. It is exact if :meth:`read` turns it into an equal description."""
         values: dict[str, Any] = {
             "vocab_size": decoder.vocab,
             "hidden_size": decoder.dim,
@@ -259,7 +254,7 @@ class Family:
 
 
 def _kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
-    """A block without a window, and one with a window. If no block has one, those with smaller angles count as such."""
+    """Returns a full-attention block and a sliding-window block, if any. Without windows, a smaller RoPE base marks the latter."""
     different = list(dict.fromkeys(layers))
     different.sort(key=lambda layer: (layer.window is not None, -layer.rope.theta if layer.rope else 0.0))
     if len(different) == 1 and different[0].window is not None:
@@ -272,16 +267,16 @@ def _kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TensorMap:
-    """A tensor of the files. It consists of rows of parameters of one VNode, one below another."""
+    """Maps one tensor of a safetensors file to row ranges of one VNode's parameters, which it concatenates."""
 
     name: str
-    """Without the prefix, which files may leave out."""
+    """Tensor name without the family's prefix, which files may omit."""
     vnode: VNodeId
     parts: tuple[tuple[str, int, int], ...]
-    """Parameter, first row, number of rows."""
+    """The concatenated slices, each as (parameter name, first row, number of rows)."""
     transposed: bool = False
     less: float = 0.0
-    """The file has the parameter minus this number."""
+    """Offset: the file stores the parameter minus this number."""
 
 
 _TENSORS = {
@@ -304,7 +299,7 @@ HEAD = "lm_head"
 
 
 def tensors(family: Family, decoder: DecoderSpec) -> Iterator[TensorMap]:
-    """All tensors of a model, VNode by VNode in the order of the graph of :func:`~.decoder.build`."""
+    """Yields the mappings of all tensors of a model, VNode by VNode, in the order of the graph of :func:`~.decoder.build`."""
     names = {**_TENSORS, **family.tensors}
 
     def layer(name: str, vnode: str, parts: Mapping[str, tuple[int, int]], bias: bool) -> Iterator[TensorMap]:
@@ -543,11 +538,11 @@ _ROWS = (
     ),
 )
 FAMILIES: Mapping[str, Family] = {family.model_type: family for family in _ROWS}
-"""By ``model_type``."""
+"""The supported model families by ``model_type``."""
 
 
 def family_of(values: Mapping[str, Any]) -> Family:
-    """Raises :class:`~dcnr.errors.InvalidNetwork` if it is not supported."""
+    """Returns the family of a ``config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` if it is not supported."""
     found = values.get("model_type")
     name = found.strip().lower() if isinstance(found, str) else ""
     if name == "mistral" and "layer_types" in values:  # As in `AutoConfig`.

@@ -1,7 +1,5 @@
-"""Reads ``config.json``: values of its fields, checked, and rotary positions in their old and new forms.
-
-Every refusal names the field, what was found and what is supported.
-"""
+"""Validated access to the fields of ``config.json``, with RoPE in its old and new forms. Errors name the field, its value and what is
+valid."""
 
 from __future__ import annotations
 
@@ -21,7 +19,7 @@ _ALIASES = ("hidden_size", "num_hidden_layers", "num_attention_heads", "max_posi
 """The ``attribute_map`` of ``transformers``: in a file that has both, these names override a family's own ones."""
 _SHOWN_CHARACTERS = 80
 _NUMBER_MOST = 1e300
-"""JSON has larger integers, which no floating-point number can hold."""
+"""Upper bound for numbers in a config: JSON allows integers that no float can hold."""
 
 
 def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
@@ -33,21 +31,20 @@ def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
 
 
 class ConfigFields:
-    """Fields by the names that most families give them.
+    """Typed access to the fields of a ``config.json``, by the names that most families give them.
 
-    ``defaults`` are those of ``transformers``. A field that is neither there nor in :data:`REQUIRED` means nothing to the family and
-    is ``None``, whatever the file says.
+    ``defaults`` are those of ``transformers``. A field that is neither there nor in :data:`REQUIRED` is ``None``, whatever the file says.
     """
 
     def __init__(self, values: Mapping[str, Any], defaults: Mapping[str, Any], names: Mapping[str, str]) -> None:
-        """``names``: how this family names fields that have another name in most."""
+        """``names``: this family's own names for fields, by the name that most families use."""
         self._values = values
         self._defaults = defaults
         self._names = names
 
     @property
     def known(self) -> set[str]:
-        """The names in a file that have a meaning in this family."""
+        """The config field names that have a meaning in this family."""
         return {name for field in (*REQUIRED, *self._defaults) for name in (field, self.name(field))}
 
     def name(self, field: str) -> str:
@@ -90,7 +87,7 @@ class ConfigFields:
         return bool(found)
 
     def choice(self, field: str, choices: Mapping[str, str]) -> str:
-        """What ``choices`` has for the value, whose letter case does not matter."""
+        """Look a field's value up in ``choices``, ignoring case."""
         found = self.value(field)
         if not isinstance(found, str) or found.strip().lower() not in choices:
             raise self.refuse(field, one_of(choices))
@@ -103,7 +100,7 @@ def one_of(choices: Iterable[str]) -> str:
 
 
 def positive(name: str, found: Any, least: float = 0.0) -> float:
-    """A number above 0 and not below ``least``."""
+    """Returns the value of the field ``name`` as a float. Raises :class:`InvalidNetwork` unless it is above 0 and at least ``least``."""
     if isinstance(found, bool) or not isinstance(found, int | float) or not 0 < found < _NUMBER_MOST or found < least:
         raise refusal(name, found, f"a number of at least {least:g}" if least else "a number above 0")
     return float(found)
@@ -116,18 +113,17 @@ _FIXED: Mapping[str, Mapping[str, Any]] = {
     "llama3": {"low_freq_factor": 1, "high_freq_factor": 4},
     "yarn": {"beta_fast": 32, "beta_slow": 1, "truncate": True, "mscale": None, "mscale_all_dim": None},
 }
-"""What can be set in ``transformers``, and has these values in all published models of the families."""
+"""RoPE options that ``transformers`` lets vary, with the only supported values: those of all published models of the families."""
 
 
 def read_rope(name: str, given: Any, theta: float, positions: int, original_len: Any = None) -> tuple[Rope, float]:
-    """Rotary positions, and the factor by which they multiply the scores of the attention.
+    """Parse the RoPE config ``given`` of the field ``name``. Returns the settings, and the factor that they apply to attention scores.
 
-    ``given`` is the value of the field ``name``, which may be ``None``, and ``theta`` holds unless it names another one.
-    ``original_len`` is a top-level ``original_max_position_embeddings``, which overrides the one in ``given``.
+    ``theta`` is the default base. ``original_len``, a top-level ``original_max_position_embeddings``, overrides the one in ``given``.
     """
     if given is not None and not isinstance(given, Mapping):
         raise refusal(name, given, "a mapping")
-    # What is null has its default.
+    # A null value means the default.
     values = {key: value for key, value in (given or {}).items() if value is not None}
     key = "rope_type" if "rope_type" in values else "type"
     found = values.get(key, "default")
@@ -150,7 +146,7 @@ def read_rope(name: str, given: Any, theta: float, positions: int, original_len:
     factor = positive(f"{name}.factor", values.get("factor", positions / original if kind == "yarn" else None), least=1)
     sharper = 1.0
     if kind == "yarn":
-        # Of queries and of keys.
+        # The factor applies to both queries and keys, so scores get its square.
         sharper = positive(f"{name}.attention_factor", values.get("attention_factor", 0.1 * math.log(factor) + 1.0))
     return Rope(theta=theta, kind=kind, factor=factor, original_len=original), sharper**2
 

@@ -1,9 +1,8 @@
-"""Models on the Hugging Face Hub: what is known before a download, and the download itself.
+"""Looks up and downloads models on the Hugging Face Hub.
 
-Files go to the cache of the library ``huggingface_hub`` (:mod:`.hub_cache`), but are written here, for two reasons. The library begins an
-interrupted file again from its first byte; here, what has arrived stays in the cache and the next attempt asks for the rest. And the
-hub may be any mirror, so each of its values that becomes a path (name, commit, ETag) is checked first, which not every version of the
-library does. File names are only accepted from a fixed set.
+Files go to the cache of ``huggingface_hub`` (:mod:`.hub_cache`), but are written here. The library restarts an interrupted download,
+whereas this module resumes it. And the hub may be any mirror, so each value that becomes a path (name, commit, ETag) is validated, which
+not every version of the library does. File names are only accepted from a fixed set.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from dcnr.model.memory import mb
 from dcnr.runtime.durable import lock
 
 WEIGHTS = re.compile(r"model(-\d+-of-\d+)?\.safetensors")
-"""Other files contain the same weights in other formats or precisions."""
+"""Matches the weight files to download. Other files contain the same weights in other formats or precisions."""
 DESCRIPTION = frozenset(
     {
         "README.md",
@@ -42,19 +41,19 @@ DESCRIPTION = frozenset(
         "tokenizer_config.json",
     }
 )
-"""Small files that describe a model."""
+"""Names of the small files that are downloaded with a model: config, tokenizer, chat template and model card."""
 _ADDRESS = re.compile(
     r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)(?:/tree/((?:refs/pr/)?[^/?#]+)/?)?/?(?:[?#].*)?"
 )
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]*/[A-Za-z0-9][\w.-]*", re.ASCII)
 _REPOSITORY = re.compile(r"(?:\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
 _ETAG = re.compile(r"\w[\w.+=-]{0,199}", re.ASCII)
-"""The hub sends a hash, and a mirror may send what its web server makes up. Either must be a plain file name."""
+"""Matches an ETag that is safe as a file name. The hub sends a hash, but a mirror may send anything."""
 _SHOWN_CHARACTERS = 200
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 Progress = Callable[[str, int, int], None]
-"""Called with what is being done, the bytes that are done, and all bytes."""
+"""Progress callback: (activity, bytes done, total bytes)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,21 +63,21 @@ class File:
     name: str
     size_bytes: int
     etag: str
-    """The sha256 of its content, where the hub knows it."""
+    """The file's ETag, which is the sha256 of its content where the hub knows that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OnHub:
-    """A model on the hub."""
+    """Metadata of a model on the hub, known before its download."""
 
     name: str
     revision: str
-    """The commit."""
+    """Commit hash of the model's repository."""
     licence: str
-    """'' = its page names none."""
+    """License identifier from the model card; '' = none."""
     weights: tuple[File, ...]
     description: tuple[str, ...]
-    """Names of its other files that are needed."""
+    """Names of the model's small files (config, tokenizer, ...) that must be downloaded."""
     ref: str | None = None
     """The revision that the hub was asked for ('' = the newest); ``None`` = the model was found in the cache, without the hub."""
 
@@ -88,22 +87,21 @@ class OnHub:
 
     @property
     def origin(self) -> dict[str, str | int]:
-        """What its release says."""
+        """The origin that is recorded in a release of this model: hub name and commit."""
         return {"hub": self.name, "revision": self.revision}
 
 
 def hub_name(text: str) -> tuple[str, str]:
-    """The name OWNER/NAME and the revision ('' = the newest) in such a name or in the address of a model's page; two empty texts if it is
-    neither."""
+    """Parse a hub name or a model's URL into OWNER/NAME and revision ('' = the newest); ``("", "")`` if it is neither."""
     if found := _ADDRESS.fullmatch(text):
         return found[1], unquote(found[2] or "")
     return (text if _NAME.fullmatch(text) and not text.endswith((".yaml", ".yml")) else ""), ""
 
 
 def located(source: str | Path, revision: str = "") -> Path | tuple[str, str]:
-    """Where a published model is: its folder, or its name on the hub and the revision ('' = the newest).
+    """Resolve a model source to a local folder, or to its hub name and revision ('' = the newest).
 
-    For a ``models--`` folder of the cache, it is the snapshot of that revision. Raises :class:`UsageError` and :class:`UnknownName`.
+    A ``models--`` cache folder resolves to the snapshot of that revision. Raises :class:`UsageError` and :class:`UnknownName`.
     """
     folder, revision = Path(source).expanduser(), unquote(revision)
     if folder.exists():
@@ -168,7 +166,7 @@ def _weights(files: Sequence[str]) -> list[str]:
 
 
 def _checked(model: str, what: str, value: object, form: re.Pattern[str]) -> str:
-    """A value from the hub that becomes a part of a path. Raises :class:`InvalidData`."""
+    """Validate a value from the hub that becomes part of a path. Raises :class:`InvalidData`."""
     if not isinstance(value, str) or not form.fullmatch(value):
         raise InvalidData(
             f"{model}: the hub sent an invalid {what}, {repr(value)[:_SHOWN_CHARACTERS]}: if the variable HF_ENDPOINT names a "
@@ -186,7 +184,7 @@ def _file(model: str, commit: str, name: str) -> File:
 
 
 def _in_cache(name: str, revision: str) -> OnHub:
-    """A model that was downloaded before. Raises :class:`Unavailable` and :class:`UnknownName`."""
+    """Find a model in the local cache, without the hub. Raises :class:`Unavailable` and :class:`UnknownName`."""
     wanted = _repository(name)
     # The hub ignores the letter case of names, and the cache has them as the hub spells them.
     folders = [wanted, *(one for one in sorted(wanted.parent.glob("*")) if one.name.lower() == wanted.name.lower())]
@@ -221,7 +219,7 @@ def describe(model: OnHub) -> Path:
 
 
 def left_bytes(model: OnHub) -> int:
-    """What a download of the weights must still fetch, because it is not in the cache."""
+    """Returns the bytes of weights that are not yet in the cache."""
     blobs = _repository(model.name) / "blobs"
     return sum(file.size_bytes - _arrived(blobs, file) for file in _missing(model))
 
@@ -242,10 +240,7 @@ def _missing(model: OnHub) -> list[File]:
 
 
 def download(model: OnHub, told: Progress | None = None) -> Path:
-    """Download all files that are missing. Returns the folder.
-
-    If it is interrupted, the next call continues. Raises the errors of :func:`find`, and :class:`Unavailable` if the disk is full.
-    """
+    """Download or resume all missing files, and return the folder. Raises as :func:`find`, and :class:`Unavailable` for a full disk."""
     folder = describe(model)
     with _errors(model.name, model.revision):
         repository, missing = _repository(model.name), _missing(model)
@@ -264,7 +259,7 @@ def download(model: OnHub, told: Progress | None = None) -> Path:
 
 
 def _tell(told: Progress | None, before: int, total: int, arrived: int) -> None:
-    """``arrived``: bytes of the newest file."""
+    """Report the progress of a download: ``before`` bytes of complete files, and ``arrived`` of the current one."""
     if told is not None:
         told("downloading", before + arrived, total)
 
@@ -320,7 +315,7 @@ def _fetch_blob(model: OnHub, file: File, blob: Path, told: Callable[[int], None
 
 
 class _ProgressWriter(io.BufferedWriter):
-    """A file to which bytes are added, and which tells how many it has."""
+    """Append-only file that reports its size after each write."""
 
     def __init__(self, path: Path, told: Callable[[int], None]) -> None:
         super().__init__(io.FileIO(path, "a"))
@@ -355,7 +350,7 @@ def _status_error(host: str, name: str, status: int, reason: str) -> DCNRError:
 
 @contextmanager
 def _errors(name: str, revision: str) -> Iterator[None]:
-    """Map the errors of the library."""
+    """Translate the errors of ``huggingface_hub`` into DCNR's, with advice."""
     try:
         from huggingface_hub import constants, errors
     except ImportError as error:

@@ -30,14 +30,14 @@ def repository(cache: Path, name: str) -> Path:
 
 
 def name_of(folder: Path) -> str:
-    """The name on the hub of the model whose ``models--`` folder this is; '' = it is no such folder."""
+    """Returns the hub name of the model in a ``models--`` cache folder; '' for any other folder."""
     if not folder.name.startswith(_PREFIX) or not (folder / "snapshots").is_dir():
         return ""
     return folder.name.removeprefix(_PREFIX).replace(_SEPARATOR, "/")
 
 
 def origin_of(folder: Path) -> dict[str, str | int]:
-    """The origin of a release that is made of this folder. The community sees it, so it has no path."""
+    """Returns the origin to record for a release made from this folder. It has no path, because the community sees it."""
     folder = folder.resolve()
     if folder.parent.name == "snapshots" and (name := name_of(folder.parent.parent)):
         return {"hub": name, "revision": folder.name}
@@ -51,7 +51,7 @@ def check_revision(revision: str) -> None:
 
 
 def snapshot(folder: Path, revision: str = "") -> Path:
-    """The files of a revision ('' = ``main``) in a ``models--`` folder. Raises :class:`UnknownName` if it has no such snapshot."""
+    """Returns the snapshot folder of a revision ('' = ``main``) in a ``models--`` folder. Raises :class:`UnknownName` if it has none."""
     commits = sorted(path.name for path in (folder / "snapshots").iterdir() if path.is_dir())
     refs = {
         path.relative_to(folder / "refs").as_posix(): path.read_text(encoding="ascii", errors="replace").strip()
@@ -73,7 +73,7 @@ def snapshot(folder: Path, revision: str = "") -> Path:
 
 
 def link(blob: Path, path: Path) -> None:
-    """Give a blob its name in a snapshot. Raises ``OSError``."""
+    """Link a blob into a snapshot, or copy it if symbolic links are not supported. Raises ``OSError``."""
     path.parent.mkdir(parents=True, exist_ok=True)
     if not path.exists():
         path.unlink(missing_ok=True)  # A link whose blob was deleted.

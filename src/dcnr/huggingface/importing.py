@@ -35,36 +35,36 @@ from dcnr.runtime.tensors import widened
 from dcnr.session.state_format import encode_header
 
 CONTEXT = 1024
-"""Longest sequence unless another one is wanted. Many models take far longer ones, for which most machines lack memory in training."""
+"""Default cap on the context length. Many models take far longer sequences, for which most machines lack memory in training."""
 _BUFFERS = (".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq")
-"""Ends of the names of tensors in old files that are no weights."""
+"""Name suffixes of the buffers in old files, which are not weights and are ignored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Folder:
-    """A model in a folder. It implements the port ``Pretrained`` of the client library."""
+    """A pretrained model in a local ``transformers`` folder. Implements the port ``Pretrained`` of the client library."""
 
     definition: Definition = field(repr=False)
-    """Analysed; its precision is float32."""
+    """The model's validated graph, in float32."""
     parameters: int
     size_bytes: int
-    """Of the files with weights."""
+    """Total size of the weight files."""
     tokenizer: bytes = field(repr=False)
-    """``tokenizer.json``; b"" = none."""
+    """Content of ``tokenizer.json``; empty = none."""
     chat_template: str = field(repr=False)
     generation: Mapping[str, Any]
-    """See :attr:`dcnr.session.release.Release.generation`; ``eos_token_id`` is a list."""
+    """Generation defaults, as in :attr:`dcnr.session.release.Release.generation`; ``eos_token_id`` is a list."""
     licence: str
     origin: Mapping[str, str | int]
     ignored: tuple[str, ...]
     """Fields of ``config.json`` that DCNR does not know, and therefore ignores."""
     remarks: tuple[str, ...]
-    """What else a person should know, as sentences."""
+    """Further notes on the import for the user, as sentences."""
     _tensors: tuple[TensorMap, ...] = field(repr=False)
     _stored: Mapping[str, FileTensor] = field(repr=False)
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
-        """Weight objects (:mod:`dcnr.session.state_format`), VNode by VNode. Raises :class:`InvalidData`."""
+        """Yields each VNode's weights as a state object (:mod:`dcnr.session.state_format`). Raises :class:`InvalidData`."""
         for vnode, parts in groupby(self._tensors, lambda tensor: tensor.vnode):
             yield vnode, _weight_object(_parameters(parts, self._stored))
 
@@ -72,7 +72,7 @@ class Folder:
 def read_definition(
     folder: Path, *, name: str = "", context: int | None = None, context_most: int = CONTEXT
 ) -> Definition:
-    """The model without its weights, for which ``config.json`` is enough. Raises the errors of :func:`read_pretrained`."""
+    """Read only the model's graph, for which ``config.json`` is enough. Raises the errors of :func:`read_pretrained`."""
     return _read_config(folder, context, context_most).network(name).definition
 
 
@@ -84,14 +84,11 @@ def read_pretrained(
     context_most: int = CONTEXT,
     origin: Mapping[str, str | int] | None = None,
 ) -> Folder:
-    """Read a folder. The weights stay in their files until :meth:`Folder.weights` is called.
+    """Read a ``transformers`` folder. The weights stay in their files until :meth:`Folder.weights` is called.
 
-    ``name`` of the definition; without it, family and size, as in ``gpt2-124m``. ``context``: longest sequence; by default that of the
-    model, and at most ``context_most``. ``origin``: where the folder comes from; by default its name, or name and commit
-    of a snapshot in the cache of ``huggingface_hub``.
-
-    Raises :class:`~dcnr.errors.InvalidNetwork` for a model that is not supported, :class:`~dcnr.errors.InvalidData` for missing or
-    damaged files, and :class:`~dcnr.errors.UsageError` for a ``context`` that the model does not have.
+    ``name`` defaults to family and size, as in ``gpt2-124m``. ``context``, the sequence length, defaults to the model's maximum, capped at
+    ``context_most``. ``origin`` defaults to the folder's name, or to name and commit of a snapshot in the hub's cache. Raises
+    :class:`InvalidNetwork` for an unsupported model, :class:`InvalidData` for bad files, :class:`UsageError` for a bad ``context``.
     """
     read = _read_config(folder, context, context_most)
     stored, size = stored_tensors(folder)
@@ -128,7 +125,7 @@ def read_pretrained(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ParsedConfig:
-    """What ``config.json`` says."""
+    """A parsed ``config.json``: its raw values, family and architecture, and the chosen context length."""
 
     values: Mapping[str, Any]
     family: Family
@@ -170,7 +167,7 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
 
 
 def _is_tied(read: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
-    """Whether the head is the embedding. If the files have both, their values decide, as in ``transformers``."""
+    """Whether the head is tied to the embedding. If the files have both, their values decide, as in ``transformers``."""
     embedding = next(tensors(read.family, read.decoder)).name
     one, other = stored.get(embedding), stored.get(f"{HEAD}.weight")
     if not read.decoder.tied or one is None or other is None:
@@ -180,7 +177,7 @@ def _is_tied(read: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
 
 
 def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
-    """Whether the files have exactly the model's tensors. Raises :class:`InvalidData`."""
+    """Raises :class:`InvalidData` unless the files have exactly the model's tensors, with the right shapes and supported dtypes."""
     missing = [tensor.name for tensor in expected if tensor.name not in stored]
     if missing:
         raise InvalidData(f"{folder}: found no tensor {some(missing)}, expected all weights that {CONFIG} describes")
@@ -203,7 +200,7 @@ def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stor
 
 
 def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
-    """In the file."""
+    """Returns the shape that a tensor must have in the file."""
     specs = {spec.name: spec for spec in network.vnodes[tensor.vnode].parameters}
     rest = specs[tensor.parts[0][0]].shape[1:]
     shape = (sum(rows for _, _, rows in tensor.parts), *rest)
@@ -211,7 +208,7 @@ def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
 
 
 def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) -> dict[str, Array]:
-    """The parameters of a VNode."""
+    """Assembles a VNode's parameters from their tensors in the files."""
     found: dict[str, dict[int, Array]] = {}
     for tensor in parts:
         array = stored[tensor.name].read()

@@ -1,7 +1,6 @@
-"""Finds out whether a graph is a decoder of :mod:`.decoder`, whatever its nodes are called and however they are grouped.
+"""Checks whether a graph is a standard decoder (:mod:`.decoder`), however its nodes are named and grouped, so that it can be exported.
 
-:func:`described` takes the sizes from the first nodes of each kind. :func:`matched` compares the graph that follows from them with
-the given one, node by node, from the logits back to the tokens.
+:func:`described` guesses the architecture, and :func:`matched` compares its graph with the given one, from the logits back to the tokens.
 """
 
 from __future__ import annotations
@@ -17,14 +16,14 @@ from dcnr.model.node_type import Settings, flag, integer, number
 from dcnr.model.types import CATALOGUE
 
 _PASSED = ("broadcast", "dropout")
-"""Types that change nothing when text is generated."""
+"""Node types that pass their input through unchanged at inference."""
 _FREE = ("seq_len", "output_init_std")
-"""Settings without influence on the result. ``embedder`` has two more that only matter to its attentions."""
+"""Node settings that do not affect the result. ``embedder`` has two more that only matter to its attentions."""
 _COMMUTATIVE = ("add", "multiply")
 
 
 def described(network: Network) -> DecoderSpec:
-    """The decoder that ``network`` is, if it is one. Raises :class:`InvalidNetwork` if it lacks what every one has."""
+    """Guess a model's architecture from its first nodes of each kind. Raises :class:`InvalidNetwork` if it cannot be a decoder."""
     infos = [network.vnodes[vnode] for vnode in network.order]
 
     def first(what: str, *types: str) -> VNodeInfo:
@@ -98,10 +97,7 @@ def logits_of(network: Network) -> VNodeId:
 
 
 def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
-    """For every node of ``expected`` with parameters, the node of ``network`` that does the same.
-
-    Raises :class:`InvalidNetwork` with the first difference.
-    """
+    """Maps each node of ``expected`` with parameters to its equivalent in ``network``. Raises :class:`InvalidNetwork` at a difference."""
     ours, theirs = _NodeDigests(network), _NodeDigests(expected)
     pairs = [(ours.source(logits_of(network)), theirs.source(logits_of(expected)))]
     found: dict[VNodeId, VNodeId] = {}
@@ -118,7 +114,7 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
                 or network.vnodes[one].node.type != expected.vnodes[other].node.type
             ):
                 raise InvalidNetwork([_difference(ours, one, theirs, other)])
-            # Of two sources, the first one leads to the beginning of the network.
+            # Of two sources, the first one leads to the beginning of the model.
             pairs = different[:1]
             continue
         found[other] = one
@@ -127,7 +123,7 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
 
 
 class _NodeDigests:
-    """What each node computes, as a digest of its type, its settings and the digests of its sources."""
+    """Structural hashes of a graph's nodes: each covers the node's type, its settings and the hashes of its sources."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
@@ -145,7 +141,7 @@ class _NodeDigests:
         return _said(self._network, self._network.vnodes[vnode])
 
     def source(self, vnode: VNodeId) -> VNodeId | None:
-        """The node itself, or the one before it that changes something. ``None`` = the network's input."""
+        """Skips pass-through nodes backward from ``vnode``, and returns the first other node; ``None`` = the model's input."""
         current: VNodeId | None = vnode
         while current is not None and self._network.vnodes[current].node.type in _PASSED:
             (edge,) = self._network.vnodes[current].in_edges
@@ -153,7 +149,7 @@ class _NodeDigests:
         return current
 
     def sources(self, vnode: VNodeId) -> list[VNodeId | None]:
-        """In the order of the slots. If these can be exchanged, in the order of types, in which a residual stream comes first."""
+        """Returns a node's sources in slot order. For commutative nodes they are sorted by type, which puts a residual stream first."""
         info, edges = self._network.vnodes[vnode], self._network.definition.edges
         found = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
         if info.node.type not in _COMMUTATIVE:

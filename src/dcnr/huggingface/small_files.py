@@ -1,4 +1,4 @@
-"""The small files beside the weights: JSON, defaults for generation, the chat template and the licence."""
+"""Reads the small files of a ``transformers`` folder: JSON configs, generation defaults, the chat template and the license."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ _NOT_OF_TEXT = ("_from_model_config", "output_attentions", "output_hidden_states
 
 
 def file_in(folder: Path, name: str) -> Path:
-    """The file of this name in any letter case, because some programs and file systems change it. If there is none, the path that it
-    should have."""
+    """Find a file ignoring case, which some programs and file systems change. Returns ``folder / name`` if there is none."""
     exact = folder / name
     if exact.exists() or not folder.is_dir():
         return exact
@@ -43,7 +42,7 @@ def some(names: Collection[str]) -> str:
 
 
 def read_bytes(path: Path) -> bytes:
-    """Raises :class:`InvalidData` if it cannot be read, or is a pointer of Git LFS."""
+    """Read a file. Raises :class:`InvalidData` if it cannot be read, or is a Git LFS pointer."""
     try:
         data = path.read_bytes()
     except OSError as error:
@@ -54,7 +53,7 @@ def read_bytes(path: Path) -> bytes:
 
 
 def read_json(path: Path) -> dict[str, Any]:
-    """A file in any encoding of Unicode. Raises :class:`InvalidData`."""
+    """Read a JSON object in any Unicode encoding. Raises :class:`InvalidData`."""
     try:
         found = json.loads(read_bytes(path))
     except (ValueError, RecursionError) as error:
@@ -65,12 +64,12 @@ def read_json(path: Path) -> dict[str, Any]:
 
 
 def read_optional(path: Path) -> dict[str, Any]:
-    """Empty if there is no such file."""
+    """Read a JSON object; empty if there is no such file."""
     return read_json(path) if path.is_file() else {}
 
 
 def read_generation(folder: Path, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Defaults for generated text. ``generation_config.json`` wins over ``config``."""
+    """Read the generation defaults. ``generation_config.json`` takes precedence over ``config``."""
     own = file_in(folder, GENERATION)
     inherited = _SPECIAL if own.is_file() else GENERATION_FIELDS
     found = {name: config[name] for name in inherited if name in config} | read_optional(own)
@@ -94,7 +93,7 @@ def read_template(folder: Path) -> str:
 
 
 def read_licence(folder: Path) -> str:
-    """Its identifier from the model card, '' = none."""
+    """Read the license identifier from the model card; '' = none."""
     card = file_in(folder, README)
     if not card.is_file():
         return ""

@@ -21,7 +21,7 @@ DEFAULT_TOKENS: Mapping[str, Mapping[str, str]] = {
 FORCED: Mapping[str, str] = {"qwen2": QWEN2, "mistral": "", "ministral": ""}
 """Model types whose class does not depend on ``tokenizer_class``; '' = ``tokenizer.json`` is used as it is."""
 _USUAL = {"gpt2": GPT2, "starcoder2": GPT2, "qwen3": QWEN2, "gemma": GEMMA, "gemma3_text": GEMMA}
-"""For folders without ``tokenizer_class``."""
+"""Default tokenizer class by model type, for folders without ``tokenizer_class``."""
 _QWEN2_WORDS = (
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 )
@@ -45,7 +45,7 @@ def suits(name: str, document: Mapping[str, Any]) -> bool:
 
 
 def rebuilt(name: str, document: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
-    """The ``tokenizer.json`` that behaves as the class does. What has the same effect already stays, and with it the file's hash."""
+    """Returns a ``tokenizer.json`` that behaves like the class ``name``. Equivalent steps stay as they are, to keep the file's hash."""
     found = dict(document)
     for key, wanted in zip(("normalizer", "pre_tokenizer", "decoder"), _pipeline(name, settings), strict=True):
         if [_effect(key, step) for step in steps(found.get(key))] != [_effect(key, step) for step in wanted]:
@@ -58,14 +58,14 @@ def rebuilt(name: str, document: Mapping[str, Any], settings: Mapping[str, Any])
 
 
 def _effect(key: str, step: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A step without the options that change neither tokens nor text."""
+    """Returns a pipeline step without the options that change neither tokens nor text, for comparison."""
     if step["type"] != "ByteLevel":
         return step
     return {} if key == "decoder" else {"use_regex": True, **step, "trim_offsets": True}
 
 
 def _pipeline(name: str, settings: Mapping[str, Any]) -> tuple[list[Any], list[Any], list[Any]]:
-    """The steps of normalizer, pre-tokenizer and decoder."""
+    """Returns the normalizer, pre-tokenizer and decoder steps of the tokenizer class ``name``."""
     given = settings.get("add_prefix_space")
     prefixed = name == LLAMA if given is None else bool(given)
     byte_level = {"type": "ByteLevel", "add_prefix_space": prefixed, "trim_offsets": True, "use_regex": name == GPT2}

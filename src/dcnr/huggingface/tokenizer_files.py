@@ -30,25 +30,24 @@ from dcnr.session import release
 _ADDITIONAL = "additional_special_tokens"
 _FLAGS = ("single_word", "lstrip", "rstrip", "normalized", "special")
 _ORDER = ("bos_token", "eos_token", "unk_token", "sep_token", "pad_token", "cls_token", "mask_token")
-"""In which named tokens get ids if the vocabulary lacks them."""
+"""Order in which named special tokens get ids if the vocabulary lacks them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportedTokenizer:
-    """The tokenizer of a folder."""
+    """The tokenizer of a ``transformers`` folder, merged into one file, with notes for the user."""
 
     data: bytes
-    """``tokenizer.json``; empty = the folder has none."""
+    """Content of the merged ``tokenizer.json``; empty = the folder has none."""
     generation: Mapping[str, Any]
-    """What it adds to :attr:`dcnr.session.release.Release.generation`."""
+    """The tokenizer's entries for :attr:`dcnr.session.release.Release.generation`: its named special tokens."""
     remarks: tuple[str, ...]
 
 
 def read_tokenizer(folder: Path, config: Mapping[str, Any], vocab: int) -> ImportedTokenizer:
-    """``config``: the content of ``config.json``. ``vocab``: the model's number of tokens.
+    """Merge a folder's tokenizer files into one ``tokenizer.json``. ``config``: the parsed ``config.json``.
 
-    Tokens that the model does not know are left out, because nothing could read them. Raises :class:`InvalidData` if that is more
-    than added tokens, or if the tokenizer has another format.
+    Added tokens beyond the model's ``vocab`` are dropped. Raises :class:`InvalidData` if other tokens exceed it, or for another format.
     """
     check_tokenizer_format(folder)
     path = file_in(folder, TOKENIZER)
@@ -119,7 +118,7 @@ def _compact(document: Mapping[str, Any]) -> bytes:
 
 
 def _read_settings(folder: Path) -> dict[str, Any]:
-    """``tokenizer_config.json``. Older folders have no ``added_tokens_decoder`` in it; then their other files apply."""
+    """Read ``tokenizer_config.json``. If it has no ``added_tokens_decoder``, as in older folders, ``special_tokens_map.json`` applies too."""
     settings = read_optional(file_in(folder, TOKENIZER_CONFIG))
     return (
         settings
@@ -170,7 +169,7 @@ def keeps_tokens(model_type: str, tokenizer: bytes) -> bool:
 
 
 def exported(tokenizer: bytes, template: str, generation: Mapping[str, Any]) -> tuple[bytes, dict[str, Any], list[int]]:
-    """``tokenizer.json``, ``tokenizer_config.json``, and the tokens that end a completion."""
+    """Returns ``tokenizer.json`` and ``tokenizer_config.json`` for an export, and the tokens that end a completion."""
     document = json.loads(tokenizer)
     added = {token["id"]: token["content"] for token in document.get("added_tokens") or []}
     separator = default_separator(document)

@@ -1,7 +1,4 @@
-"""Safetensors files of a folder, read and written by parts, so that memory holds one tensor at a time.
-
-numpy has no bfloat16. Here an array of dtype ``uint16`` has the bits of bfloat16 numbers.
-"""
+"""Reads and writes a folder's safetensors files one tensor at a time. numpy has no bfloat16, so ``uint16`` arrays hold its bits."""
 
 from __future__ import annotations
 
@@ -26,23 +23,23 @@ Array = NDArray[Any]
 WEIGHTS = "model.safetensors"
 INDEX = "model.safetensors.index.json"
 DTYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2"}
-"""Of the tensors that can be read, as safetensors and numpy name them."""
+"""The numpy dtype for each supported safetensors dtype."""
 _OTHERS = (".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".safetensors")
-"""Ends of the names of files that may have weights, too."""
+"""Extensions of other files that may hold weights, for error messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileTensor:
-    """Where a tensor is."""
+    """Location, dtype and shape of a tensor in a safetensors file."""
 
     path: Path
     dtype: str
     shape: tuple[int, ...]
     first: int
-    """Its first byte in the file."""
+    """Offset of the tensor's first byte in the file."""
 
     def read(self) -> Array:
-        """Raises :class:`InvalidData`."""
+        """Load the tensor. Raises :class:`InvalidData`."""
         try:
             found = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
             return found.reshape(self.shape)
@@ -113,11 +110,11 @@ def _tensors(path: Path) -> dict[str, FileTensor]:
 SHARD_BYTES = 5 * 10**9
 """Size of the largest file that is written, as in ``transformers``."""
 _HEADER_BYTES = 256
-"""For each tensor: more than its name, dtype, shape and place need."""
+"""Header space that is reserved per tensor: more than its name, dtype, shape and offsets need."""
 
 
 class Writer:
-    """Writes tensors one after the other. The header of a file follows at its end, into a space that was left for it."""
+    """Streams tensors into sharded safetensors files. Each header is written last, into space that was reserved for it."""
 
     def __init__(self, folder: Path, tensors: int, shard_bytes: int = SHARD_BYTES) -> None:
         self._folder = folder
@@ -127,10 +124,10 @@ class Writer:
         self._file: BinaryIO | None = None
         self._end = 0
         self.dtype_bytes: Counter[str] = Counter()
-        """Size of all tensors of each dtype."""
+        """Bytes written so far per dtype."""
 
     def add(self, name: str, array: Array) -> None:
-        """Raises ``OSError``."""
+        """Append a tensor, starting a new file if necessary. Raises ``OSError``."""
         full = self._end and self._end + array.nbytes > self._shard_bytes
         # Readers want numbers at multiples of their size, and a file cannot have gaps.
         if self._file is None or full or self._end % array.itemsize:
@@ -147,7 +144,7 @@ class Writer:
         self.dtype_bytes[dtype] += array.nbytes
 
     def finish(self) -> None:
-        """Give the files their names, and write an index if there are several."""
+        """Rename the partial files to their final names, and write an index if there are several."""
         self._close()
         count = len(self._headers)
         if count == 1:

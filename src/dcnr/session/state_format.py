@@ -1,7 +1,7 @@
-"""How the bytes of a state object begin.
+"""Encodes and parses the safetensors header of state objects.
 
-A state object is a safetensors file that only contains tensors, ``param.<name>`` and ``optim.<name>.<slot>``, sorted by name and
-without metadata, so equal states have equal bytes. The weights of a release have the same form, without the optimizer's tensors.
+A state object is a safetensors file that only contains tensors, ``param.<name>`` and ``optim.<name>.<slot>``, sorted by name and without
+metadata, so equal states have equal bytes. The weights of a release have the same form, without the optimizer's tensors.
 """
 
 from __future__ import annotations
@@ -12,21 +12,20 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 NAMES = {"float32": "F32", "float64": "F64", "int64": "I64", "bfloat16": "BF16", "float16": "F16"}
-"""dtypes as safetensors names them. Only weights of releases have float16."""
+"""Safetensors name of each dtype. Only weights of releases have float16."""
 ITEM_BYTES = {"F32": 4, "F64": 8, "I64": 8, "BF16": 2, "F16": 2, "I8": 1, "I16": 2, "I32": 4}
 _LENGTH = 8
 HEADER_BYTES_MOST = 1 << 20
-"""More than the names of a VNode's tensors need."""
+"""Upper bound for the header of a state object: more than the names of a VNode's tensors need."""
 _WEIGHT = "param."
 
 
 def encode_header(
     tensors: Sequence[tuple[str, str, Sequence[int]]], metadata: Mapping[str, str] | None = None, size_bytes: int = 0
 ) -> bytes:
-    """The bytes before the tensors, which are given by key, safetensors dtype and shape, in the order of their bytes.
+    """Returns the safetensors header for tensors given as (key, safetensors dtype, shape), in file order. A state object is sorted by key.
 
-    ``metadata`` and ``size_bytes``, a multiple of 8 for which spaces are added, are for files that leave DCNR. A state object has
-    neither, and is sorted by key.
+    Only exported files have ``metadata``, and ``size_bytes``: a multiple of 8 to which the header is padded with spaces.
     """
     header: dict[str, Any] = {} if metadata is None else {"__metadata__": dict(metadata)}
     end = 0

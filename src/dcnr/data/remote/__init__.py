@@ -1,1 +1,1 @@
-"""Data that a URI names: files on web servers, objects in S3 buckets, folders of the library ``datasets``."""
+"""Remote data, named by URI: files on web servers, objects in S3 buckets, and folders of the ``datasets`` library."""

@@ -1,9 +1,7 @@
-"""Which machines may be contacted for the URI of a file.
+"""Protection against server-side request forgery (SSRF): decides which hosts may be contacted for a data URI.
 
-A URI may come from others: from a dataset's manifest, or from the answer of a server that redirects. Without a check, it
-could make this process read from a router, a neighbour's machine or a cloud's metadata service, which trust their network.
-So the address is judged, not the name, and the connection goes to the address that was judged: a name may have another
-address a moment later.
+A URI may come from others, by a manifest or a redirect, and could point at a router, a neighbor or a cloud's metadata service, which trust
+their network. The resolved address is checked, not the name, and the connection uses that address, against DNS rebinding.
 """
 
 from __future__ import annotations
@@ -16,33 +14,32 @@ from urllib.parse import urlsplit
 from dcnr.errors import Refused
 
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
-"""Addresses of this network contain an IPv4 address (RFC 6052)."""
+"""The NAT64 prefix, whose addresses embed an IPv4 address (RFC 6052)."""
 _INTERNAL = (
     ipaddress.IPv6Network("fec0::/10"),  # site-local (RFC 3879)
     ipaddress.IPv4Network("192.0.0.0/24"),  # for protocols between neighbours (RFC 6890)
     ipaddress.IPv4Network("168.63.129.16/32"),  # services of the host in Azure, a public address by its number
 )
-"""Addresses that ``ipaddress`` calls public, in some versions of Python or in all."""
+"""Internal networks that ``ipaddress`` calls public, in some versions of Python or in all."""
 
 PORTS = {"http": 80, "https": 443}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Permission:
-    """What who runs this process allows."""
+    """Allowlist of data hosts and buckets, set by the operator of this process with ``--data-from``."""
 
     hosts: frozenset[str] = frozenset()
-    """``HOST`` or ``HOST:PORT``, as they stand in a URI: these may have a private address. ``s3://BUCKET``: the keys of this
-    process may be used for others."""
+    """Entries ``HOST`` or ``HOST:PORT`` may resolve to a private address; ``s3://BUCKET`` may be read for others with our credentials."""
     only: bool = False
-    """Whether all other hosts are refused, also public ones. Then a host with a private address needs both in ``hosts``."""
+    """Whether unlisted hosts are refused, even public ones. A host with a private address then needs name and address in ``hosts``."""
 
     def names(self, host: str, port: int) -> bool:
-        """Whether they have named this host."""
+        """Whether the host is on the allowlist."""
         return not self.hosts.isdisjoint((host, f"{host}:{port}", f"[{host}]", f"[{host}]:{port}"))
 
     def allows(self, uri: str) -> bool:
-        """Whether they have named the web server of a URI."""
+        """Whether the web server of a URI is on the allowlist."""
         parts = urlsplit(uri)
         if parts.scheme not in PORTS or not parts.hostname:
             return False
@@ -54,7 +51,7 @@ class Permission:
             raise Refused(f"{uri}: this machine does not allow {host}: --data-from {quote(host)} does")
 
     def check_bucket(self, uri: str) -> None:
-        """Check a bucket that others have named. Raises :class:`Refused`."""
+        """Raises :class:`Refused` unless a bucket that a peer has named is on the allowlist."""
         bucket = "/".join(uri.split("/")[:3])
         if bucket not in self.hosts:
             raise Refused(f"{uri}: this machine does not allow this bucket: --data-from {quote(bucket)} does")
@@ -70,7 +67,7 @@ class Permission:
 
 
 def special(address: str) -> str:
-    """What kind of address this is, if it is not an ordinary public one; otherwise an empty text."""
+    """Describes a non-public IP address, such as "a loopback address"; '' for a public one."""
     found = ipaddress.ip_address(address)
     if isinstance(found, ipaddress.IPv6Address):
         # These contain an IPv4 address, which the connection may reach in the end.

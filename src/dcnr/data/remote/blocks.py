@@ -1,4 +1,4 @@
-"""Files elsewhere, read block by block. No byte is used before the hash of its block was checked."""
+"""Reads remote files block by block, and verifies the hash of each block before it is used."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from dcnr.errors import CorruptObject
 from dcnr.session.origin import OriginFile
 
 Read = Callable[[str, int, int, int], bytes]
-"""(URI, size of the file, start, length): see :meth:`dcnr.data.remote.files.Sources.read`."""
+"""Reads a byte range of a remote file: (URI, file size, start, length), as :meth:`dcnr.data.remote.files.Sources.read` does."""
 
 
 class BlockCache:
-    """A cache of blocks, least recently used first out. May be used by several threads at once."""
+    """Thread-safe LRU cache of verified blocks of remote files."""
 
     def __init__(self, read: Read, cache_bytes: int) -> None:
         self._read = read
@@ -26,10 +26,7 @@ class BlockCache:
         self._lock = Lock()
 
     def read(self, file: OriginFile, block_bytes: int, start: int, length: int) -> bytes:
-        """A range within the file. Neighbouring blocks that are missing are requested together.
-
-        Raises :class:`CorruptObject` if the file has changed, and the errors of the source.
-        """
+        """Read a byte range, fetching adjacent missing blocks in one request. Raises :class:`CorruptObject` if the file has changed."""
         first, end = start // block_bytes, -(-(start + length) // block_bytes)
         found = {number: self._find(file.blocks[number]) for number in range(first, end)}
         missing = [number for number, block in found.items() if block is None]
@@ -65,7 +62,7 @@ class BlockCache:
 
 
 class BlockFile(io.RawIOBase):
-    """A file elsewhere as a Python file, for libraries."""
+    """Seekable file object over a remote file, for libraries such as pyarrow."""
 
     def __init__(self, blocks: BlockCache, file: OriginFile, block_bytes: int) -> None:
         self._blocks = blocks

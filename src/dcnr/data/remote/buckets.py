@@ -1,7 +1,6 @@
-"""Objects in the buckets of an S3 server, through obstore.
+"""Reads objects from S3 buckets through obstore, with the endpoint and credentials in this process's environment.
 
-The server and the keys are those of this process's environment, so they are the choice of who runs it. Without keys, requests are
-not signed, which suffices for public buckets. obstore would otherwise look for keys at a cloud's metadata service.
+Without credentials, requests are unsigned, which suffices for public buckets: obstore would otherwise ask a cloud's metadata service.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _PART_BYTES = 8 << 20
 
 
 def _parts(uri: str) -> tuple[str, str]:
-    """Bucket and name. Raises :class:`UsageError`."""
+    """Split an S3 URI into bucket and object name. Raises :class:`UsageError`."""
     found = _BUCKET.fullmatch(uri)
     if found is None:
         raise UsageError(f"{uri}: expected s3://BUCKET/NAME, with a bucket of 3 to 63 small letters and digits")
@@ -34,20 +33,17 @@ def _parts(uri: str) -> tuple[str, str]:
 
 
 class Buckets:
-    """Reads ``s3://BUCKET/NAME``. Its methods block and may be called by several threads at once."""
+    """Blocking, thread-safe reader of ``s3://BUCKET/NAME`` URIs."""
 
     def __init__(self, environment: Mapping[str, str], limits: Limits) -> None:
         """``environment`` has the ``AWS_`` variables. obstore reads the keys from the process's environment."""
         self._environment = environment
         self._limits = limits
         self._stores: dict[str, obstores.S3Store] = {}
-        """Connections by bucket, which are used again."""
+        """Cached S3 clients by bucket."""
 
     def open(self, uri: str) -> list[RemoteFile]:
-        """The object with this name, or else all objects below it, in the order of their names.
-
-        Raises :class:`UsageError` for an invalid URI, and the errors of :class:`RemoteFile`.
-        """
+        """Returns the named object, or else all below that prefix, sorted. Raises :class:`UsageError`, and as :class:`RemoteFile`."""
         bucket, name = _parts(uri)
         store = self._connected(uri, bucket)
         if name and not uri.endswith("/"):
@@ -72,7 +68,7 @@ class Buckets:
         return sorted(sources, key=lambda source: source.name)
 
     def read(self, uri: str, start: int, length: int) -> bytes:
-        """A range of the object with this name. Its errors are those of :class:`RemoteFile`."""
+        """Read a byte range of an object. Raises the errors of :class:`RemoteFile`."""
         bucket, path = _parts(uri)
         return self._read(self._connected(uri, bucket), uri, path, {"range": (start, start + length)}, length)
 

@@ -1,4 +1,4 @@
-"""Keeps servers that do not answer from delaying those who read from others."""
+"""Per-server circuit breaker, so that an unresponsive data server does not delay reads from other servers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dcnr.data.remote.blocks import Read
 from dcnr.errors import Unavailable
 
 FAILURES = 3
-"""So often in a row a server may let a reader wait in vain."""
+"""Consecutive timeouts of a server after which its circuit opens."""
 _SERVERS_KEPT = 1000
 
 
@@ -25,7 +25,7 @@ class _Silence:
 
 
 class CircuitBreaker:
-    """Reads parts of files, but not from a server that has just been silent. May be used by several threads at once."""
+    """Thread-safe wrapper of a range reader that fails fast for a server that has recently timed out several times."""
 
     def __init__(self, read: Read, limits: Limits, clock: Callable[[], float] = time.monotonic) -> None:
         """``clock`` returns seconds."""
@@ -36,7 +36,7 @@ class CircuitBreaker:
         self._lock = Lock()
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
-        """See :data:`~dcnr.data.remote.blocks.Read`. Raises :class:`Unavailable` at once while the server is not asked."""
+        """Read a byte range of a remote file. Raises :class:`Unavailable` at once while the server's circuit is open."""
         server, begun = server_of(uri), self._clock()
         silence = self._silent.get(server)
         if silence is not None and silence.failures >= FAILURES and begun < silence.until:
@@ -66,5 +66,5 @@ class CircuitBreaker:
 
 
 def server_of(uri: str) -> str:
-    """Host and port, or the bucket."""
+    """Returns the host and port of a URI, or its bucket."""
     return urlsplit(uri).netloc

@@ -1,8 +1,7 @@
-"""Reads the rows of a PNode's microbatches directly from where a table is, if the PNode's volunteer allows its server.
+"""Reads a PNode's microbatches directly from the server of a remote table, if the PNode's volunteer allows that server.
 
-Everything else comes through the data service: text, tables in the store, buckets, and rows that cannot be read from here.
-Rows are requested when a microbatch is opened, which is before they are needed. For a few rows, large parts of a table may
-have to be read. If that takes long, it continues in the background, and the data service is asked until it has ended.
+Everything else comes through the data service: text, tables in the store, buckets, and rows that cannot be read from here. Rows are
+prefetched when a microbatch is opened. A slow read continues in the background, and the data service is used until it has ended.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from dcnr.session.dataset import Manifest, shard_key
 logger = logging.getLogger(__name__)
 _MANIFESTS_KEPT = 16
 _FAILURES = (DCNRError, MemoryError, RuntimeError, ValueError)
-"""What can go wrong here, the allocation of tensors included."""
+"""Errors of a direct read, tensor allocation included, after which the data service is used."""
 
 
 class Service(ObjectTransfer, Protocol):
@@ -43,13 +42,12 @@ class Service(ObjectTransfer, Protocol):
 
 
 class DirectTransfer:
-    """Implements :class:`~dcnr.runtime.ports.ObjectTransfer`."""
+    """An :class:`~dcnr.runtime.ports.ObjectTransfer` that reads remote tables directly, with the data service as fallback."""
 
     def __init__(
         self, service: Service, read: Read, table: TensorTable, permission: Permission, folder: Path, limits: Limits
     ) -> None:
-        """``read`` reads from the hosts that ``permission`` names. ``folder`` has parts of tables,
-        perhaps those of an earlier process."""
+        """``read`` reads from the hosts that ``permission`` allows. ``folder`` caches shards, also across restarts."""
         self._service = service
         self._table = table
         self._permission = permission
@@ -57,11 +55,11 @@ class DirectTransfer:
         self._reader = RowReader(self._object, RemoteTables(read, self._held_out, folder, limits), limits)
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._peer: PeerId | None = None
-        """The orchestrator that has asked for rows last. Each can read every dataset."""
+        """The orchestrator that asked for rows most recently. Any orchestrator can serve any dataset."""
         self._avoided: dict[str, float] = {}
-        """Datasets that could not be read from here, with the loop's time until which the service is asked at once."""
+        """Per dataset whose direct read failed, the event loop time until which only the data service is used."""
         self._late: dict[str, asyncio.Task[list[ColumnData] | None]] = {}
-        """By dataset: reading that took too long and continues."""
+        """Per dataset, the direct read that timed out and continues in the background."""
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
         self._peer = peer
@@ -136,7 +134,7 @@ class DirectTransfer:
         return await self._object(shard_key(Sha256(sha256)), 0, None)
 
     def _stored(self, columns: Sequence[ColumnData]) -> tuple[TensorRef, ...]:
-        """Raises what the backend raises if there is no memory. Then the table has none of the columns."""
+        """Copy columns into the tensor table, all or none. Raises the backend's error if it is out of memory."""
         tensors = []
         for column in columns:
             tensors.append(self._table.backend.empty(column.shape, column.dtype))

@@ -1,4 +1,4 @@
-"""Makes what a user names available as files on this machine, so that all readers need only files."""
+"""Downloads or locates a user's data sources as local files, so that all readers only need to handle files."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
 _NAME_CHARACTERS = 200
 _FILE_NAME_BYTES = 240
 _DESCRIPTION_BYTES = 16 << 20
-"""Most that is read of a file that describes a dataset."""
+"""Size limit for a metadata file of a saved dataset."""
 Progress = Callable[[str, int, int], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Files:
-    """Paths and globs on this machine. ``validation`` is empty unless the source has such a split."""
+    """Local paths and globs of a dataset's splits. ``validation`` is empty unless the source has such a split."""
 
     train: Sequence[str | Path]
     validation: Sequence[str | Path]
     unused: Sequence[str]
     """Names of the files of the split ``test``, if there is also one for validation."""
     uris: Mapping[str, str]
-    """The URIs of those copies whose files can be read in parts, and without a key in the URI."""
+    """Source URI by local copy, for files whose server supports range requests and whose URI has no query, which could be a secret."""
     name: str
     """Default name of the dataset, if the first source is a URI or a folder of ``datasets``; otherwise empty."""
 
@@ -51,15 +51,14 @@ class Sources:
     """Opens URIs, and folders in the layout of ``datasets``."""
 
     def __init__(self, permission: Permission, buckets: Callable[[], Buckets], limits: Limits) -> None:
-        """``buckets`` is only called for ``s3://``, because its library takes 20 MB."""
+        """``buckets`` creates the S3 reader lazily, because its library takes 20 MB."""
         self.permission = permission
         self._web = Web(permission, limits)
         self._buckets = buckets
         self._limits = limits
 
     def open(self, uri: str) -> list[RemoteFile]:
-        """The files that a URI names. Raises :class:`NotInThisVersion` for an unknown scheme, and the errors of the
-        servers (:class:`Web`, :class:`Buckets`)."""
+        """Returns the files that a URI names. Raises :class:`NotInThisVersion` for an unknown scheme, and as :class:`RemoteFile`."""
         match urlsplit(uri).scheme.lower():
             case "http" | "https":
                 return self._open_web(uri)
@@ -72,7 +71,7 @@ class Sources:
                 )
 
     def _open_web(self, uri: str) -> list[RemoteFile]:
-        """A file, or those of a saved dataset: web servers do not list folders, but the descriptions of a dataset name its files."""
+        """Opens one web file, or the files of a saved dataset: servers do not list folders, but the dataset's metadata names them."""
         try:
             return [self._web.open(uri)]
         except (Refused, WebPage):
@@ -94,10 +93,7 @@ class Sources:
             return [replace(opened(file), name=name) for name, file in files.items()]
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
-        """A range of a file that others have named, and that had ``size`` bytes. Its errors are those of :class:`RemoteFile`.
-
-        The keys of this process are only used for buckets that were named at its start.
-        """
+        """Read a byte range of a file that a peer has named. Buckets must be on the allowlist. Raises the errors of :class:`RemoteFile`."""
         if uri.startswith("s3://"):
             self.permission.check_bucket(uri)
             return self._buckets().read(uri, start, length)
@@ -105,13 +101,10 @@ class Sources:
 
     @contextmanager
     def as_files(self, given: Sequence[str | Path], progress: Progress) -> Iterator[Files]:
-        """Copies of the files behind URIs exist until the block ends. Errors in the block name the URI, not the copy.
+        """Yields the sources as local files. Downloads last until the block ends; errors in the block name the URI, not the copy.
 
-        ``progress`` is called with what is being done, the bytes that are done, and all bytes (0 = not known). It may raise to
-        stop the work.
-
-        Raises :class:`InvalidData` if they are larger than the limit, and :class:`Unavailable` if they do not fit on the
-        disk; both before they are read.
+        ``progress`` gets (activity, bytes done, total or 0) and may raise to cancel. Before downloading, raises :class:`InvalidData` if the
+        files exceed the size limit, and :class:`Unavailable` if they do not fit on the disk.
         """
         train: list[str | Path] = []
         validation: list[str | Path] = []
@@ -119,7 +112,7 @@ class Sources:
         default = ""
         with tempfile.TemporaryDirectory(prefix="dcnr-data-") as scratch:
             names: dict[str, str] = {}
-            """The name of the source of each copy."""
+            """Original name of each local copy, for error messages."""
             uris: dict[str, str] = {}
             selected = _selected(given)
             if selected is not None:
@@ -150,7 +143,7 @@ class Sources:
     def _found(
         self, item: str | Path, folder: Path, names: dict[str, str], uris: dict[str, str], progress: Progress
     ) -> tuple[Splits | None, Mapping[str, str | Path]]:
-        """The splits of a source, and its files by their names. A path or glob without splits is returned as it is."""
+        """Returns a source's splits and its local files by name, downloading URIs. A path or glob without splits is returned as it is."""
         if not _is_uri(item):
             path = Path(os.path.expanduser(item))
             everything = {p.relative_to(path).as_posix(): p for p in path.rglob("*")} if path.is_dir() else {}
@@ -209,7 +202,7 @@ class Sources:
 
 
 def _content(source: RemoteFile) -> bytes:
-    """The description of a dataset. Raises :class:`InvalidData` if it is too large for one."""
+    """Download a metadata file of a saved dataset. Raises :class:`InvalidData` if it is too large for one."""
     data = b""
     for chunk in source.chunks():
         data += chunk
@@ -219,7 +212,7 @@ def _content(source: RemoteFile) -> bytes:
 
 
 def _selected(given: Sequence[str | Path]) -> Splits | None:
-    """The splits of files here that are named one by one or by globs, as paths; ``None`` if their names do not say them."""
+    """Infers the splits of local files that are given one by one or by globs; ``None`` if their names do not indicate splits."""
     files: list[str] = []
     for item in given:
         path = os.path.expanduser(item)
@@ -246,7 +239,7 @@ def _selected(given: Sequence[str | Path]) -> Splits | None:
 
 
 def _plain(name: str) -> str:
-    """The last part of a server's name for a file, as a file system allows it, with its extension."""
+    """Turns a server's name for a file into a safe local file name with the same extension."""
     last = "".join(c if c.isprintable() else "_" for c in name.rpartition("/")[2])
     return last.encode()[-_FILE_NAME_BYTES:].decode(errors="ignore") if last not in ("", ".", "..") else "data"
 
@@ -262,7 +255,7 @@ def _default_name(item: str | Path, folder: bool) -> str:
 
 
 def _readable(path: str | Path, folder: Path, names: dict[str, str]) -> str | Path:
-    """The path itself; for an arrow file a copy as parquet, which all readers know."""
+    """Converts an arrow file to a parquet copy, which all readers support. Other paths are returned unchanged."""
     given = Path(path)
     if given.suffix.lower() != ".arrow" or not given.is_file():
         return path
@@ -273,7 +266,7 @@ def _readable(path: str | Path, folder: Path, names: dict[str, str]) -> str | Pa
 
 
 def _write_parquet(path: Path, copy: Path, name: str) -> None:
-    """Copy an arrow file, batch by batch. Raises :class:`InvalidData`."""
+    """Convert an arrow file to parquet, batch by batch. Raises :class:`InvalidData`."""
     try:
         import pyarrow
         from pyarrow import ipc, parquet

@@ -1,4 +1,4 @@
-"""Turns a dataset of copied tables into one whose tables stay where they are."""
+"""Turns a dataset made from downloaded tables into one that refers to the remote files instead of storing their rows."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ from dcnr.session.origin import BLOCK_BYTES, Origin, OriginFile
 
 
 def in_place(prepared: PreparedDataset, files: Files) -> PreparedDataset | None:
-    """The same dataset without the rows, which the data service reads from their URIs.
+    """Returns ``prepared``, made from the downloads ``files``, without its rows, which the data service then reads from their URIs.
 
-    ``files`` are the copies from which ``prepared`` was made. Returns ``None`` if the rows cannot be read from there: not
-    every file is a parquet file on a server that sends parts of it, the URI contains a key, or values were converted.
+    ``None`` unless all files are parquet, on servers with range requests, without a query in the URI, and no value was converted.
     """
     copies = [Path(path) for path in (*files.train, *files.validation)]
     if not copies or not all(path.suffix.lower() == ".parquet" and str(path) in files.uris for path in copies):
@@ -64,7 +63,7 @@ def _described(copy: Path, uri: str) -> OriginFile:
 
 
 def _reproduced(manifest: Manifest, copies: Mapping[str, Path], bits: bytes) -> bool:
-    """Whether every shard can be made from the files as the data service does it."""
+    """Whether the data service's method reproduces every shard's hash from the files."""
 
     def read(uri: str, _: int, start: int, length: int) -> bytes:
         with copies[uri].open("rb") as file:

@@ -1,4 +1,4 @@
-"""What a URI names: files with a name and a size, which are read as a stream or in ranges."""
+"""A file behind a URI, which is read as a stream or in byte ranges."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ CHUNK_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteFile:
-    """A file elsewhere. Both ways of reading block. Their errors name the URI and the cause:
-    :class:`~dcnr.errors.Refused` by the server (403, 404), :class:`~dcnr.errors.CorruptObject` if the file has changed since
-    it was opened, and :class:`~dcnr.errors.Unavailable` for everything that may pass, such as an answer that ends early."""
+    """A file on a web server or in a bucket. Reads block. Their errors name the URI: :class:`~dcnr.errors.Refused` (403, 404),
+    :class:`~dcnr.errors.CorruptObject` if the file changed since it was opened, :class:`~dcnr.errors.Unavailable` if transient."""
 
     uri: str
-    """Without the query, which may contain a key."""
+    """URI of the file without its query, which may contain a secret."""
     name: str
-    """Name, or path below the folder that was named. Its extension says what the file contains."""
+    """File name, or path below the folder that the user named. Its extension gives the format."""
     size: int
-    """In bytes, or ``UNKNOWN``."""
+    """File size in bytes, or ``UNKNOWN``."""
     ranges: bool
-    """Whether :attr:`read` works."""
+    """Whether the server supports range requests, which :attr:`read` needs."""
     chunks: Callable[[], Iterator[bytes]]
-    """The complete content."""
+    """Streams the complete content of the file."""
     read: Callable[[int, int], bytes]
-    """The range from a start with a length, which must lie within the file."""
+    """Reads the byte range (start, length), which must lie within the file."""

@@ -1,8 +1,7 @@
-"""Folders in which the library ``datasets`` has saved a dataset (``Dataset.save_to_disk``, ``DatasetDict.save_to_disk``).
+"""Finds the files of a dataset that the ``datasets`` library has saved with ``save_to_disk``.
 
-They may contain more arrow files than the dataset has: results that the library keeps for the next ``map``, and shards of a
-dataset that was saved there before. Two descriptions say what belongs to it: ``dataset_dict.json`` names the splits, each a
-folder, and ``state.json`` names the files of one.
+The folder may have other arrow files too: caches of ``map``, and shards of an earlier dataset. So only the metadata counts:
+``dataset_dict.json`` names the splits, each a folder, and ``state.json`` names the files of one.
 """
 
 from __future__ import annotations
@@ -18,14 +17,13 @@ from dcnr.errors import InvalidData, UsageError
 STATE, SPLITS = "state.json", "dataset_dict.json"
 
 Read = Callable[[str], bytes | None]
-"""The content of a small file by its name below a folder; ``None`` if there is no such file."""
+"""Reads a small file by its name below a folder; returns ``None`` if there is no such file."""
 
 
 def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
-    """The files of the dataset that was saved in ``folder``, or in ``place`` below it, such as ``en/``; empty if none was.
+    """Maps names that sort in row order to the files of the dataset saved in ``folder``, or in its subfolder ``place``; empty if none.
 
-    The values are the names of the files. The keys are numbered, so that their order is that of the rows. Raises
-    :class:`InvalidData` if a split is missing, or if the rows are a selection that only the library can read.
+    Raises :class:`InvalidData` if a split is missing, or if the rows are a selection that only the library can read.
     """
     if alone := _shards(folder, read, place):
         return alone
@@ -42,10 +40,9 @@ def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
 
 
 def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
-    """The files below ``folder``, without those that lie beside the files of a saved dataset.
+    """Maps names to files as :func:`saved_files` does, dropping stray files beside a saved dataset. Other files map to themselves.
 
-    Those of saved datasets are returned as in :func:`saved_files`, the others with their names. Raises :class:`InvalidData` if a
-    file of a dataset is missing.
+    Raises :class:`InvalidData` if a file of a saved dataset is missing.
     """
     found = {name: name for name in names}
     if not any(name.endswith(".arrow") for name in found):
@@ -68,7 +65,7 @@ def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
 
 
 def check_selected(paths: Iterable[str]) -> None:
-    """Raises :class:`UsageError` if files were selected that lie beside those of a saved dataset, together with these."""
+    """Raises :class:`UsageError` if ``paths`` mix the files of a saved dataset with stray arrow files from its folder."""
     folders: dict[str, list[str]] = {}
     for path in paths:
         if path.endswith(".arrow"):
@@ -84,7 +81,7 @@ def check_selected(paths: Iterable[str]) -> None:
 
 
 def below(folder: str | Path) -> Read:
-    """Reads files below a folder of this machine."""
+    """Returns a function that reads files below a local folder."""
 
     def read(name: str) -> bytes | None:
         path = Path(folder, name)
@@ -106,7 +103,7 @@ def _shards(folder: str, read: Read, place: str) -> dict[str, str]:
 
 
 def _listed(data: bytes | None, key: str) -> list[Any]:
-    """A list in a JSON object; empty if there is none."""
+    """Returns the list under ``key`` of a JSON object; empty if there is none."""
     try:
         found = json.loads(data or b"{}")
     except (ValueError, RecursionError):

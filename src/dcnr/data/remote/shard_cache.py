@@ -1,7 +1,4 @@
-"""The shards of tables elsewhere that are kept on disk, so that a table that fits is read from its server once.
-
-They stay there when the process ends. The next one finds them, and checks the hash of each before it uses it.
-"""
+"""Disk cache for the shards of remote tables, so that a table that fits is downloaded once. It survives restarts."""
 
 from __future__ import annotations
 
@@ -24,15 +21,12 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 def free_bytes(path: Path) -> int:
-    """Raises ``OSError``."""
+    """Returns the free space of the disk with ``path``. Raises ``OSError``."""
     return shutil.disk_usage(path).free
 
 
 class ShardCache:
-    """Shards on disk, least recently used first out. May be used by several threads at once.
-
-    The store may be on the same disk and needs its space more, so the folder shrinks with the free space.
-    """
+    """Thread-safe LRU cache of shards in a folder. It shrinks with the free space, because the store may need the same disk."""
 
     def __init__(
         self,
@@ -41,16 +35,16 @@ class ShardCache:
         share: float = LIMITS.table_cache_share,
         free: Callable[[Path], int] = free_bytes,
     ) -> None:
-        """``share`` of the space that is free without the folder's shards is used at most."""
+        """``share``: the largest fraction that the cache may take of the disk space that would be free without it."""
         self._path = path
         self._most = most_bytes
         self._share = share
         self._free = free
         self._sizes = _found(path)
         self._unchecked = set(self._sizes)
-        """Shards of an earlier process. They may be damaged, as after a power failure."""
+        """Shards left by an earlier process, whose hashes are verified at first use: a power failure may have damaged them."""
         self._unwritten: tuple[Sha256, bytes] | None = None
-        """The newest shard, if the disk has no space for it. Usually several parts of a shard are read in turn."""
+        """The newest shard, kept in memory if the disk has no space for it, because several ranges of a shard are usually read in turn."""
         self._lock = Lock()
         self._writing = Lock()
         with suppress(OSError):  # There is no folder yet.
@@ -60,7 +54,7 @@ class ShardCache:
         return sha256 in self._sizes
 
     def read(self, sha256: Sha256, start: int, length: int | None) -> bytes | None:
-        """``None`` if the shard is not here any more."""
+        """Read a byte range of a cached shard; ``None`` on a cache miss."""
         unwritten = self._unwritten
         if unwritten is not None and unwritten[0] == sha256:
             return unwritten[1][start:] if length is None else unwritten[1][start : start + length]
@@ -82,7 +76,7 @@ class ShardCache:
         return data
 
     def keep(self, sha256: Sha256, data: bytes) -> bool:
-        """Returns whether it is on disk. Failures are logged only, because the shard can be made again."""
+        """Cache a shard, and return whether it is on disk. Failures are only logged, because the shard can be rebuilt."""
         with self._writing:
             try:
                 self._path.mkdir(parents=True, exist_ok=True)
@@ -94,7 +88,7 @@ class ShardCache:
             return written
 
     def _make_room(self, size: int) -> bool:
-        """Delete shards until there is space for another one. Returns whether there is."""
+        """Evict shards until ``size`` more bytes fit. Returns whether they do."""
         with self._lock:
             kept = sum(self._sizes.values())
             allowed = int(self._share * (self._free(self._path) + kept))
@@ -108,7 +102,7 @@ class ShardCache:
         return size
 
     def _write(self, sha256: Sha256, data: bytes) -> bool:
-        """Other programs, or a quota, may leave less space than the disk seems to have."""
+        """Write a shard atomically, evicting others while the disk is full: other programs or a quota may leave less than seems free."""
         part = self._path / f"{sha256}.part"
         while True:
             try:
@@ -129,7 +123,7 @@ class ShardCache:
 
 
 def _found(path: Path) -> OrderedDict[Sha256, int]:
-    """The sizes of the shards in a folder, those written first come first. Incomplete files are deleted."""
+    """Returns the sizes of the shards in a folder, oldest first, and deletes incomplete files."""
     found: list[tuple[int, Sha256, int]] = []
     for file in path.iterdir() if path.is_dir() else ():
         with suppress(OSError):

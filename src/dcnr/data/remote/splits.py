@@ -1,5 +1,4 @@
-"""Files whose names, or whose folders' names, say to which split of a dataset they belong, as in the layout of the library
-``datasets``. ``Dataset.save_to_disk`` writes arrow files, the Hugging Face Hub has parquet files."""
+"""Infers the train, validation and test splits from file and folder names, as in the layouts of ``datasets`` and the Hugging Face Hub."""
 
 from __future__ import annotations
 
@@ -33,7 +32,7 @@ _DESCRIPTIONS = ("dataset_info.json", "dataset_dict.json", "state.json")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Splits:
-    """Names of files. ``unused``: shards of the split ``test``, if there is also one for validation."""
+    """File names per split. ``unused``: the files of the split ``test``, if there is also one for validation."""
 
     train: tuple[str, ...]
     validation: tuple[str, ...]
@@ -41,10 +40,9 @@ class Splits:
 
 
 def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Splits | None:
-    """Find the splits among the names of all files below ``folder``; ``None`` if their names do not say them.
+    """Find the splits among the names of all files below ``folder``; ``None`` if the names do not indicate them.
 
-    ``selected``: a user has selected the files, which need not be complete. Raises :class:`InvalidData` if a shard is missing,
-    and :class:`UsageError` if there are several datasets.
+    Raises :class:`InvalidData` for a missing shard, unless the user has ``selected`` the files; :class:`UsageError` for several datasets.
     """
     data = sorted(name for name in names if _is_data(name))
     kinds = {kind_of(PurePosixPath(name)) for name in data}

@@ -1,8 +1,7 @@
-"""Tables that stay where they are: makes the shards of a dataset from its parquet files elsewhere.
+"""Builds the shards of a dataset on demand from its remote parquet files, downloading only the blocks that they need.
 
-Only the blocks with the necessary columns and rows are read. Finished shards are kept in a folder of limited size, because
-rows are read in random order. Parquet columns can only be read in whole row groups, so a row group that was read for one
-shard also gives the neighbouring shards that it contains.
+Shards are cached on disk, because rows are read in random order. Parquet is read in whole row groups, so a row group that was read for one
+shard also yields the neighboring shards that it contains.
 """
 
 from __future__ import annotations
@@ -45,42 +44,41 @@ _MALFORMED = (
     TypeError,
     ValueError,
 )
-"""What libraries raise for files that others have made: damaged pages, wrong sizes, columns of another kind."""
+"""Errors that libraries raise for untrusted parquet files: damaged pages, wrong sizes, columns of another kind."""
 _BITS_AT_ONCE = 1 << 16
-"""Bytes of bits that are unpacked at a time."""
+"""Bytes of the held-out bitmap that are unpacked at a time."""
 HeldOut = Callable[[str], Awaitable[bytes]]
-"""Reads the object with the bits of the held-out rows (:class:`Origin`) by its sha256."""
+"""Reads the bitmap of held-out rows (:class:`Origin`) by its sha256."""
 
 
 class RemoteTables:
-    """Implements :class:`dcnr.runtime.ports.Tables`."""
+    """Serves the shards of remote parquet tables, building and caching them on demand. Implements :class:`dcnr.runtime.ports.Tables`."""
 
     def __init__(self, read: Read, held_out: HeldOut, folder: Path, limits: Limits) -> None:
-        """``folder`` may have the shards of an earlier process, and nothing else."""
+        """``folder`` is the shard cache. It may hold the shards of an earlier process, and nothing else."""
         self._blocks = BlockCache(CircuitBreaker(read, limits).read, limits.shard_cache_bytes)
         self._held_out = held_out
         self._kept = ShardCache(folder, limits.table_cache_bytes, limits.table_cache_share)
         self._limits = limits
         self._threads = ThreadPoolExecutor(limits.tables_at_once, "tables")
-        """Their number limits the memory. They are separate, because they may wait for a server for long."""
+        """Threads that build shards. Their number bounds memory; the pool is separate because they may block on a server for long."""
         self._reading: WeakValueDictionary[frozenset[str], asyncio.Lock] = WeakValueDictionary()
-        """One shard is made at a time from the same servers, so that a slow one delays only its own tables."""
+        """One lock per set of servers: one shard is built from them at a time, so that a slow server delays only its own tables."""
         self._making: set[asyncio.Task[bytes]] = set()
         self._marks: OrderedDict[str, bytes] = OrderedDict()
-        """Bits of held-out rows by their sha256, which every shard of their datasets needs."""
+        """LRU cache of the bitmaps of held-out rows by sha256. Every shard of a dataset needs its bitmap."""
 
     async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
-        """A range of a shard; ``None`` = to its end. Every shard is checked when it is made.
+        """Read a byte range of a verified shard; ``length=None`` = to its end.
 
-        Raises :class:`CorruptObject` if the file has changed, :class:`Refused` if it may not be read, and
-        :class:`StoreUnavailable` if it cannot be read now.
+        Raises :class:`CorruptObject` if the file has changed, :class:`Refused` if access is denied, :class:`StoreUnavailable` for now.
         """
         found = await asyncio.to_thread(self._kept.read, sha256, start, length)
         if found is not None:
             return found
         lock = self._lock(manifest)
         await lock.acquire()
-        # Whoever asks may give up, but will ask again, so the shard is made nevertheless.
+        # The caller may time out, but will retry, so the shard is built regardless.
         making = asyncio.create_task(self._find_or_make(manifest, sha256, lock))
         self._making.add(making)
         making.add_done_callback(self._ended)
@@ -93,7 +91,7 @@ class RemoteTables:
         return self._reading.setdefault(servers, asyncio.Lock())
 
     async def _find_or_make(self, manifest: Manifest, sha256: Sha256, lock: asyncio.Lock) -> bytes:
-        """Releases the lock at the end."""
+        """Returns a shard from the cache, or builds it. Releases ``lock`` at the end."""
         try:
             data = await asyncio.to_thread(self._kept.read, sha256, 0, None)
             if data is None:
@@ -108,8 +106,7 @@ class RemoteTables:
             making.exception()  # Perhaps nobody waits for it any more.
 
     async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
-        """Read one row group of these columns, as many of them as a client waits for. Raises :class:`InvalidData` if a column
-        cannot be read as the manifest says, and the errors of :meth:`shard`."""
+        """Test-read one row group per column, for as long as a client waits. Raises :class:`InvalidData`, and as :meth:`shard`."""
         assert manifest.origin is not None
         loop = asyncio.get_running_loop()
         end = loop.time() + self._limits.request_timeout_s / 2
@@ -119,7 +116,7 @@ class RemoteTables:
                     await self._tried(manifest, read_some, self._blocks, manifest.origin, column, self._limits)
 
     async def _made(self, manifest: Manifest, sha256: Sha256) -> bytes:
-        """Make a shard and keep it."""
+        """Build a shard, verify its hash and cache it."""
         assert manifest.origin is not None
         found = next(((run, at) for run in runs(manifest) for at, p in enumerate(run) if p.sha256 == sha256), None)
         if found is None:
@@ -135,14 +132,14 @@ class RemoteTables:
         return data
 
     def _keep(self, maker: ShardMaker, run: Sequence[ShardSpan], at: int, data: bytes) -> None:
-        """Keep a shard and its neighbours. It comes last, because it is needed now."""
+        """Cache a shard and its neighbors. The shard comes last, so that it is not evicted: it is needed now."""
         for place, other in maker.neighbours(run, at, self._kept.has):
             if hashlib.sha256(other).hexdigest() != place.sha256 or not self._kept.keep(place.sha256, other):
                 break
         self._kept.keep(run[at].sha256, data)
 
     async def _tried(self, manifest: Manifest, read: Callable[..., _T], *arguments: Any) -> _T:
-        """Read from servers, in a thread."""
+        """Call ``read`` in a worker thread, with retries."""
         loop = asyncio.get_running_loop()
         for attempt in range(1, _ATTEMPTS + 1):
             try:
@@ -174,7 +171,7 @@ class RemoteTables:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardSpan:
-    """Which rows of a split a shard has."""
+    """The range of rows of one column and split that a shard holds."""
 
     sha256: Sha256
     split: str
@@ -195,19 +192,19 @@ def runs(manifest: Manifest) -> Iterator[tuple[ShardSpan, ...]]:
 
 
 class ShardMaker:
-    """Makes the bytes of shards, whose hashes are not checked. What was read for one is kept for its neighbours."""
+    """Builds shards from parquet row groups, without checking their hashes. Row groups read for one shard are kept for its neighbors."""
 
     def __init__(self, blocks: BlockCache, origin: Origin, bits: bytes, limits: Limits) -> None:
-        """``bits``: the object ``origin.held_out``, empty if there is none."""
+        """``bits``: the bitmap of held-out rows (``origin.held_out``), empty if there is none."""
         self._blocks = blocks
         self._origin = origin
         self._bits = bits
         self._limits = limits
         self._groups: dict[tuple[str, int], NDArray[np.generic]] = {}
-        """Row groups of the column that was read last, by file and first row: ``table_chunk_bytes`` of them."""
+        """Row groups of the column that was read last, by file and first row; at most ``table_chunk_bytes``."""
 
     def make(self, place: ShardSpan) -> bytes:
-        """Raises :class:`InvalidData` if the files do not have this column, and the errors of :class:`BlockCache`."""
+        """Build one shard. Raises :class:`InvalidData` if the files lack its column, and the errors of :class:`BlockCache`."""
         self._groups = {}
         data = self._cut(place, self._read)
         if data is None:
@@ -218,7 +215,7 @@ class ShardMaker:
     def neighbours(
         self, run: Sequence[ShardSpan], at: int, known: Callable[[Sha256], bool]
     ) -> Iterator[tuple[ShardSpan, bytes]]:
-        """Those of ``run[at]``, which was made last, that need nothing else from the files. ``known`` ones are left out."""
+        """Yields the shards around ``run[at]``, the last one built, that need no further download. ``known`` ones are skipped."""
         here = sum(map(len, self._groups.values()))
         for side in (range(at + 1, len(run)), range(at - 1, -1, -1)):
             needed = run[at].count
@@ -238,7 +235,7 @@ class ShardMaker:
         place: ShardSpan,
         read: Callable[[OriginFile, Column, int, int], Iterator[tuple[int, NDArray[np.generic]]]],
     ) -> bytes | None:
-        """``None`` if ``read`` does not have all rows. It returns row groups with the number of their first row."""
+        """Cuts a shard out of the (first row, row group) pairs that ``read`` yields; ``None`` if they lack some of its rows."""
         if self._bits:
             begin, chosen = chosen_rows(self._bits, place.split == "validation", place.first, place.count)
         else:
@@ -281,7 +278,7 @@ def read_some(blocks: BlockCache, origin: Origin, column: Column, limits: Limits
 def chosen_rows(
     bits: bytes, held_out: bool, first: int, count: int, at_once: int = _BITS_AT_ONCE
 ) -> tuple[int, NDArray[np.bool_]]:
-    """Where a run of rows of one side is in the table: its first row, and which of the rows from there on belong to it."""
+    """Locates ``count`` rows of a split, from its row ``first``, in the whole table: returns the first table row and a mask from there."""
     at = seen = 0
     begin = -1
     parts: list[NDArray[np.bool_]] = []
@@ -305,8 +302,7 @@ def chosen_rows(
 def _row_groups(
     source: BlockFile, file: OriginFile, column: Column, low: int, high: int, limits: Limits
 ) -> Iterator[tuple[int, NDArray[np.generic]]]:
-    """The row groups of a column with the rows from ``low`` to ``high``, and the number of the first row of each. Raises
-    :class:`InvalidData` for whatever is wrong with the file."""
+    """Yields (first row, values) for a column's row groups that overlap ``[low, high)``. Raises :class:`InvalidData` for a bad file."""
     try:
         import pyarrow
         from pyarrow import parquet
@@ -348,7 +344,7 @@ def _chunk_bytes(group: Any, name: str) -> int:
 
 
 def _numbers(values: Any, column: Column) -> NDArray[np.generic]:
-    """A column of numbers, or of lists of them, in the column's dtype. Wrong values are noticed by the hash of the shard."""
+    """Convert an arrow column of numbers or nested lists to the column's dtype and shape. The shard's hash catches wrong values."""
     flat = values.combine_chunks()
     for _ in column.shape:
         flat = flat.flatten()

@@ -1,8 +1,6 @@
-"""Files on web servers.
+"""Reads files from web servers. Every request, also after a redirect, goes to an address that :mod:`.addresses` has allowed.
 
-Every request, also after a redirect, is checked (:mod:`dcnr.data.remote.addresses`) and goes to the address that was
-checked. HTTP libraries resolve the name again when they connect, so the connection is opened here and given to
-``http.client``. Proxies are not used, because a proxy would resolve the name itself.
+HTTP libraries and proxies would resolve the name again, so the socket is opened here and given to ``http.client``, without a proxy.
 """
 
 from __future__ import annotations
@@ -31,31 +29,31 @@ _CAUSES = {
     404: "the server has no such file",
     410: "the server has no such file any more",
 }
-"""Answers that are the same a moment later."""
+"""HTTP statuses that a retry would not change, each with its explanation."""
 _PACKED = (".gz", ".zst", ".bz2", ".xz", ".br")
 _PAGES = (".html", ".htm", ".xhtml")
 
 Resolve = Callable[[str, int], list[str]]
-"""The addresses of a host."""
+"""Resolves (host, port) to IP addresses."""
 
 
 class WebPage(Unavailable):
-    """The server sends a page for people in place of a file, as for many folders."""
+    """The server sent an HTML page instead of a file, as many do for folders."""
 
 
 def resolved(host: str, port: int) -> list[str]:
-    """Ask the system. Raises ``OSError``."""
+    """Resolve a host name with the system's resolver. Raises ``OSError``."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(one[4][0]) for one in found))
 
 
 def shown(uri: str) -> str:
-    """A URI without its query, which may contain a key."""
+    """Returns a URI without its query, which may contain a secret."""
     return uri.partition("?")[0].partition("#")[0]
 
 
 class Web:
-    """Reads files by ``http`` and ``https``. Its methods block and may be called by several threads at once."""
+    """Blocking, thread-safe reader of ``http`` and ``https`` URIs."""
 
     def __init__(self, permission: Permission, limits: Limits, resolve: Resolve = resolved) -> None:
         self._permission = permission
@@ -63,15 +61,14 @@ class Web:
         self._resolve = resolve
 
     def open(self, uri: str) -> RemoteFile:
-        """Ask for the size of a file. Raises :class:`UsageError` for an invalid URI, :class:`Refused` for a host that is not
-        allowed and for a file that the server refuses, and :class:`Unavailable` if it cannot be read now. All name the cause."""
+        """Probe a file's size and range support. Raises :class:`UsageError` for an invalid URI, :class:`Refused`, :class:`Unavailable`."""
         where = shown(uri)
         with self._requested(uri, {"Range": "bytes=0-0"}) as answer:
             size, ranges = UNKNOWN, False
             if found := _RANGE.fullmatch(answer.headers.get("Content-Range", "")):
                 size, ranges = int(found[3]), answer.status == http.client.PARTIAL_CONTENT
             elif answer.status != http.client.PARTIAL_CONTENT and answer.length is not None:
-                size = answer.length  # That of a part says nothing about the file.
+                size = answer.length  # The length of a partial response says nothing about the file.
             name = PurePosixPath(unquote(urlsplit(uri).path)).name or urlsplit(uri).netloc
             _check_kind(where, name, answer)
 
@@ -84,7 +81,7 @@ class Web:
         return RemoteFile(uri=where, name=name, size=size, ranges=ranges, chunks=chunks, read=read)
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
-        """A range of a file that had ``size`` bytes. See :class:`RemoteFile`."""
+        """Read a byte range of a file that had ``size`` bytes. Raises the errors of :class:`RemoteFile`."""
         where = shown(uri)
         with self._requested(uri, {"Range": f"bytes={start}-{start + length - 1}"}) as answer:
             found = _RANGE.fullmatch(answer.headers.get("Content-Range", ""))
@@ -112,7 +109,7 @@ class Web:
             raise Unavailable(f"{where}: the answer ended after {arrived} of {size} bytes")
 
     def _body(self, where: str, answer: http.client.HTTPResponse, size: int) -> Iterator[bytes]:
-        """At most ``size`` bytes. A server that sends too slowly is given up, like one that is silent."""
+        """Yields at most ``size`` bytes of a response body. Raises :class:`Unavailable` if the server is too slow or silent."""
         end = time.monotonic() + self._limits.transfer_timeout_s
         arrived = 0
         try:
@@ -129,7 +126,7 @@ class Web:
 
     @contextmanager
     def _requested(self, uri: str, headers: Mapping[str, str]) -> Iterator[http.client.HTTPResponse]:
-        """Send a request and follow redirects. The answer is closed with the block."""
+        """Send a GET request and follow redirects. The response is closed with the block."""
         where = shown(uri)
         for _ in range(_REDIRECTS_MOST + 1):
             parts = _parts(uri, where)
@@ -152,7 +149,7 @@ class Web:
         raise Unavailable(f"{where}: the server redirects more than {_REDIRECTS_MOST} times")
 
     def _connected(self, parts: SplitResult, where: str) -> http.client.HTTPConnection:
-        """A connection to an address of the host, all of whose addresses are allowed."""
+        """Connect to an address of the host, after checking that all of its addresses are allowed."""
         host = parts.hostname or ""
         port = parts.port or PORTS[parts.scheme]
         self._permission.check_host(where, host, port)
@@ -207,7 +204,7 @@ def _check_status(where: str, status: int) -> None:
 
 
 def _check_kind(where: str, name: str, answer: http.client.HTTPResponse) -> None:
-    """Refuse what is not the file itself. It would be tokenized as text."""
+    """Refuse a compressed response or an HTML page in place of the file, which would be tokenized as text."""
     packed = answer.headers.get("Content-Encoding", "identity").lower()
     if packed != "identity" and not name.lower().endswith(_PACKED):
         raise Unavailable(f"{where}: the server sends the file compressed ({packed}), although it was asked not to")

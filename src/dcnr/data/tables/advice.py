@@ -1,4 +1,4 @@
-"""What users can do about values that are not numbers."""
+"""Advice in messages about table values that are not numbers."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ _CHANGES = (
         "write dates and times as numbers, such as days since the first one",
     ),
 )
-"""How people write numbers that are not read as numbers, with what to change. As classes, 9% would come after 10%."""
+"""Patterns of formatted numbers that cannot be parsed, each with advice. Classes are no remedy: 9% would sort after 10%."""
 
 
 def change(text: str) -> str:
-    """What to change in a file so that ``text`` is read as a number; empty if it is a word."""
+    """Returns advice that makes ``text`` parse as a number; '' if it is a word."""
     return next((advice for pattern, advice in _CHANGES if re.fullmatch(pattern, text.strip())), "")
 
 
 def numbering(column: str) -> str:
-    """How a column of text can be read."""
+    """Returns the advice to read a text column as class labels."""
     return f"`--classes {quote(column)}` numbers its values"
 
 
 def left_out(column: str, text: str) -> str:
-    """Why a column is left out, and how it can be kept. ``text`` is one of its values."""
+    """Returns a note on why a column is left out and how to keep it. ``text`` is one of its values."""
     if not text:
         return f"{column} (empty)"
     advice = change(text)
@@ -50,8 +50,7 @@ def left_out(column: str, text: str) -> str:
 
 
 def alike(labels: Iterable[str]) -> str:
-    """Labels that people may mean as one class, because only letter case, width, spaces or final periods differ; '' if there
-    are none."""
+    """Lists the labels that differ only in case, width, spaces or final periods, and may mean one class; '' = none."""
     meant: dict[str, list[str]] = {}
     for label in labels:
         meant.setdefault("".join(unicodedata.normalize("NFKC", label).casefold().split()).rstrip("."), []).append(label)

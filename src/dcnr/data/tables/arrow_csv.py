@@ -24,7 +24,7 @@ _WHOLE, _REAL, _SPACE, _OTHER = range(4)
 
 
 def _kinds(decimal: str) -> NDArray[np.uint8]:
-    """For each byte, the simplest kind of cells that has it."""
+    """Returns a lookup table from byte to character class: integer, real number, space or other."""
     kinds = np.full(256, _OTHER, dtype=np.uint8)
     for characters, kind in ((b"0123456789-", _WHOLE), (b"eE" + decimal.encode(), _REAL), (b" ", _SPACE)):
         kinds[list(characters)] = kind
@@ -32,8 +32,7 @@ def _kinds(decimal: str) -> NDArray[np.uint8]:
 
 
 def read(path: Path, dialect: Dialect, columns: Mapping[int, Cells | Labels]) -> bool:
-    """Add all rows below the header to ``columns``. Returns False if Python must read the file, because it has errors or
-    quotes in unusual places."""
+    """Add all data rows to ``columns``. Returns False if the file has errors or unusual quoting, so that Python's reader must be used."""
     if dialect.quoted and not _quotes_are_usual(path, dialect):
         return False
     names = [str(place) for place in range(len(dialect.header))]
@@ -58,8 +57,7 @@ def read(path: Path, dialect: Dialect, columns: Mapping[int, Cells | Labels]) ->
 
 
 def _quotes_are_usual(path: Path, dialect: Dialect) -> bool:
-    """Whether quotation marks only enclose complete cells, none of which spans lines, and are doubled within them. Programs
-    read all others in different ways."""
+    """Whether quotes only enclose complete single-line cells and are doubled within them. Parsers disagree on all other quoting."""
     borders = np.zeros(256, dtype=np.bool_)
     borders[list(f'{dialect.separator}\r\n"'.encode())] = True
     inside = False

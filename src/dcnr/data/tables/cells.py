@@ -1,4 +1,4 @@
-"""The cells of one csv column: text that becomes numbers or classes."""
+"""Parses the cells of one csv column into numbers or class labels."""
 
 from __future__ import annotations
 
@@ -21,33 +21,32 @@ from dcnr.runtime.conversion import changed
 
 WHOLE = re.compile(r"[+-]?[0-9]+")
 DIGITS = re.compile(r"([+-]?[0-9]+)(?:\.0*)?")
-"""A whole number, also as programs write it into a column of real numbers: ``17.0``."""
+"""Matches an integer, also as programs write it into a column of real numbers: ``17.0``."""
 DECIMAL_COMMA = re.compile(r"[+-]?[0-9]*,[0-9]+([eE][+-]?[0-9]+)?")
 GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}([.,'\u2019\u00a0\u202f ])[0-9]{3}(\1[0-9]{3})*([.,][0-9]+)?")
-"""A number with separators of thousands."""
+"""Matches a number with thousands separators."""
 THOUSANDS = re.compile(r"[+\-\u2212]?[1-9][0-9]{0,2}[.,][0-9]{3}")
-"""A number whose mark may separate thousands."""
+"""Matches a number whose point or comma may be a thousands separator, such as ``1.234``."""
 THOUSANDS_EXAMINED = 1000
-"""After this many of them in a column, its other numbers are not expected to tell more."""
+"""Number of ambiguous values such as ``1.234`` after which a column is no longer examined for its decimal mark."""
 BOOLEANS = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
-"""In lower case, also as spreadsheets write them in German."""
+"""Values of boolean cells by lower-case spelling, also as German spreadsheets write them."""
 _WHOLE_CHARACTERS = frozenset("0123456789+- ")
 _REAL_CHARACTERS = _WHOLE_CHARACTERS | frozenset(".eE")
 _FLOAT32_MOST = float(np.finfo(np.float32).max)
 
 Cell = tuple[int, str]
-"""A cell: its line (0 = not known) and its text."""
+"""Line number (0 = unknown) and text of a csv cell."""
 
 
 class UnclearNumber(InvalidData):
-    """A number that can be read in two ways. Other files of the dataset may show which decimal mark is meant."""
+    """A number's point or comma may be a decimal mark or a thousands separator. Other files of the dataset may decide."""
 
 
 class Cells:
-    """Collects the numbers below one name of the header, piece by piece. ``column``: the column of the dataset to which they belong.
+    """Accumulates the numbers of the csv column ``name``, batch by batch. ``column``: the dataset column to which they belong.
 
-    ``decimal``: the decimal mark. If it is a point, and not ``certain``, the first number with a decimal comma raises
-    :class:`~dcnr.data.tables.dialect.AnotherDialect`.
+    If the mark ``decimal`` is a point and not ``certain``, the first decimal comma raises :class:`~.dialect.AnotherDialect`.
     """
 
     def __init__(self, path: Path, name: str, column: str, separator: str, decimal: str, certain: bool = False) -> None:
@@ -63,15 +62,15 @@ class Cells:
         self._rows = 0
         self._counts = dict.fromkeys(("numbers", "booleans", "texts"), 0)
         self.shows_decimal = False
-        """Whether a mark in this column can only be a decimal mark."""
+        """Whether some value in this column proves that the point or comma is a decimal mark."""
         self._thousands = 0
-        """Number of cells whose mark may separate thousands."""
+        """Number of cells whose point or comma may be a thousands separator."""
         self._has_large = False
         """Whether there are numbers of a thousand or more without a separator."""
         self.repeats_name = False
         """Whether a cell contains the name of the column."""
         self._first: dict[str, Cell] = {}
-        """The first cell of a kind, for messages."""
+        """First cell of each kind of problem (missing, text, rounded, ...), for messages."""
 
     # --- reading -------------------------------------------------------------------------------------------
 
@@ -93,7 +92,7 @@ class Cells:
     def add_numbers(
         self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None = None
     ) -> None:
-        """Add cells that are all numbers: int64 if all are whole, else float64."""
+        """Add cells that are parsed already: int64 if all are integers, else float64."""
         self._counts["numbers"] += len(values)
         self._real |= values.dtype == np.float64
         self._keep(values, text_of, lines)
@@ -106,7 +105,7 @@ class Cells:
             self._check_digits(values, text_of, lines)
 
     def _check_marks(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
-        """Find out whether the marks are decimal marks: 1.234 can be more than a thousand."""
+        """Look for proof that the point or comma is a decimal mark: 1.234 could also mean 1234."""
         if self.shows_decimal:
             return
         self._has_large |= bool(((values >= 1000) | (values <= -1000)).any())
@@ -128,7 +127,7 @@ class Cells:
 
     @property
     def may_have_thousands(self) -> bool:
-        """Whether all marks may separate thousands. Only other columns, or other files, can tell."""
+        """Whether every point or comma in this column may be a thousands separator. Only other columns or files can tell."""
         return self._thousands > 0 and not self.shows_decimal
 
     def check_marks(self) -> None:
@@ -141,7 +140,7 @@ class Cells:
             )
 
     def _check_digits(self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None) -> None:
-        """Remember the first whole numbers that lose digits as float32 or float64, and the first numbers beyond them."""
+        """Record the first integers that float32 or float64 would round, and the first numbers beyond their ranges."""
 
         def cell(position: int) -> Cell:
             return lines[position] if lines else 0, text_of(position).strip()
@@ -201,7 +200,7 @@ class Cells:
         self._keep(numbers, lambda n: texts[n] if known[texts[n]][0] == "numbers" else "", lines)
 
     def _cell(self, text: str) -> tuple[str, float]:
-        """What a cell contains, and its number; 0 if it has none."""
+        """Returns the kind of a cell (numbers, booleans, missing, ...) and its value, 0 if it has none."""
         lower = text.lower()
         if lower in MISSING_TEXTS:
             return "missing", 0
@@ -232,14 +231,14 @@ class Cells:
 
     @property
     def text(self) -> str | None:
-        """A value, if this is a column of text: most of its values are not numbers. Empty if it has no values."""
+        """A sample value if most of the column is text; '' if the column is empty; ``None`` if it is numeric."""
         if self._counts["texts"] > self._counts["numbers"] + self._counts["booleans"]:
             return self._first["texts"][1]
         empty = self._rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
         return "" if empty else None
 
     def word_in(self, line: int) -> str:
-        """The text in a line, if it is the first one in this column that is neither a number nor missing."""
+        """Returns the column's first non-numeric, non-missing cell if that is in ``line``; otherwise ''."""
         found = self._first.get("texts", (0, ""))
         return found[1] if found[0] == line else ""
 
@@ -249,7 +248,7 @@ class Cells:
 
     @property
     def missing(self) -> NDArray[np.bool_] | None:
-        """In which rows the value is missing; ``None`` = in none."""
+        """Mask of the rows whose value is missing; ``None`` = no such row."""
         if not self._missing:
             return None
         found = np.zeros(self._rows, dtype=np.bool_)
@@ -280,7 +279,7 @@ class Cells:
             raise self._error(found, f"expected a number, but the value is missing: {MISSING_REMEDY}")
 
     def rounded(self, dtype: str) -> Cell | None:
-        """The first whole number that ``dtype`` does not represent exactly."""
+        """Returns the first cell with an integer that ``dtype`` does not represent exactly."""
         if found := self._first.get(f"rounded {dtype}"):
             return found
         for piece in self._pieces:
@@ -293,8 +292,7 @@ class Cells:
         return self._rows
 
     def take(self, dtype: str, exact: bool) -> NDArray[Any]:
-        """All values, which are no longer kept here. Raises :class:`InvalidData` for a number beyond ``dtype``, and with ``exact`` for a whole number that it
-        rounds."""
+        """Returns all values and frees them here. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
         if found := self._first.get(f"beyond {dtype}"):
             raise InvalidData(f"{self._place(found)}: {found[1]} is beyond {dtype}")
         if exact and dtype != "int64" and (found := self.rounded(dtype)):
@@ -316,7 +314,7 @@ class Cells:
 
 
 class Labels:
-    """Collects a column of classes, whose values are any text."""
+    """Accumulates a column of class labels, which may be any text."""
 
     def __init__(self, path: Path, name: str) -> None:
         self._where = f"{path}: {{}}column {name!r}"
@@ -343,7 +341,7 @@ class Labels:
         self._pieces.append(np.array(piece, dtype=np.int64))
 
     def series(self, missing: str) -> Series:
-        """Raises :class:`InvalidData` for a missing label, unless its row is left out."""
+        """Returns the column as class indexes. Raises :class:`InvalidData` for a missing label, unless ``missing`` is ``drop``."""
         codes = np.concatenate(self._pieces) if self._pieces else np.zeros(0, dtype=np.int64)
         if missing != "drop" and (found := self._first.get("missing")):
             raise InvalidData(f"{self._place(found)}: {missing_label(found[1])}")

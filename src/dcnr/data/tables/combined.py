@@ -1,4 +1,4 @@
-"""Makes one column of several, so that a network reads them as one input.
+"""Combines several table columns into one, so that a model reads them as one input.
 
 Users name the columns one by one, or by ranges: ``a..d`` means ``a``, ``d`` and all columns between them that nothing else reads.
 """
@@ -28,11 +28,10 @@ def sources(
     text: Mapping[str, str] | None = None,
     alone: Collection[str] = (),
 ) -> dict[str, list[str]]:
-    """The columns among ``names`` of which each of ``columns`` is made, in order. ``text``: columns that are left out because
-    they contain text, each with a value. ``alone``: columns that something else reads.
+    """Resolves each combined column of ``columns`` to its source columns among ``names``, in order.
 
-    A range includes neither these nor a column that another one of ``columns`` names by itself, which is probably the target.
-    Raises :class:`InvalidData` if a column is missing or contains text.
+    Ranges skip ``text`` (text columns, each with a sample value), ``alone`` (columns that something else reads) and columns that another
+    entry names explicitly, which are probably the target. Raises :class:`InvalidData` if a column is missing or contains text.
     """
     text = text or {}
     found: dict[str, list[str]] = {name: [] for name in columns}
@@ -58,10 +57,10 @@ def sources(
 
 
 def _meant(part: str, names: Sequence[str]) -> Sequence[str]:
-    """The column of this name, or those of a range; empty if there are none."""
+    """Expands a column name or a range into column names; empty if nothing matches."""
     if part in names:
         return [part]
-    # Names may contain the mark of a range themselves.
+    # Column names may themselves contain the range separator.
     for place in range(1, len(part) - len(RANGE)):
         first, last = part[:place], part[place + len(RANGE) :]
         if part.startswith(RANGE, place) and first in names and last in names:
@@ -72,12 +71,10 @@ def _meant(part: str, names: Sequence[str]) -> Sequence[str]:
 def combined(
     tables: Sequence[Arrays], columns: Mapping[str, Sequence[str]], dtypes: Mapping[str, str] | None = None
 ) -> list[Arrays]:
-    """The tables with new columns in place of those of which they are made (``columns``, from :func:`sources`), and of others with
-    the same names.
+    """Returns the tables with the combined ``columns`` (from :func:`sources`) replacing their sources and columns of the same names.
 
-    A new column has the elements of all its sources, row by row; one that is made of a single column keeps its shape. It is
-    int64 if all numbers are whole, else float32, or float64 where float32 would change a whole number, or has the dtype in
-    ``dtypes``. Raises :class:`InvalidData` if a source is missing.
+    A combined column concatenates its sources row by row; with one source it keeps that shape. Unless ``dtypes`` says otherwise, it is
+    int64 for integers, else float32, or float64 where float32 would round an integer. Raises :class:`InvalidData` for a missing source.
     """
     replaced = {*columns, *(source for found in columns.values() for source in found)}
     for name, found in columns.items():

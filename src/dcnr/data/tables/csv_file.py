@@ -45,7 +45,7 @@ Column = Cells | Labels
 
 
 def read_csv(path: Path, options: TableOptions) -> Contents:
-    """Read a csv. Columns of whole numbers become int64, others float32, or float64 where float32 would change a whole number.
+    """Read a csv file. Integer columns become int64, others float32, or float64 where float32 would round an integer.
 
     Raises :class:`InvalidData` with the line and the column of a cell that is not a number.
     """
@@ -63,8 +63,7 @@ def read_csv(path: Path, options: TableOptions) -> Contents:
 
 
 def names_in(path: Path, classes: Collection[str]) -> tuple[str, ...]:
-    """The columns of a csv, of which some have ``classes``. Raises :class:`InvalidData` if the first line does not name them,
-    and :class:`UnicodeDecodeError`."""
+    """Returns the column names of a csv file. Raises :class:`InvalidData` if it has no header, and :class:`UnicodeDecodeError`."""
     return tuple(filter(None, _grouped(path, dialect_of(path), classes)))
 
 
@@ -117,7 +116,7 @@ def _grouped(path: Path, dialect: Dialect, classes: Collection[str]) -> dict[str
 
 
 def _are_values(header: Sequence[str]) -> bool:
-    """Whether names are numbers like those of a row. Columns may be counted, or named after years."""
+    """Whether a header looks like a row of numeric data. Consecutive numbers and years count as names."""
     numbers = [name for name in header if name and is_number(name)]
     counted = [str(number) for number in range(len(header) + 1)]
     years = all(len(number) == 4 and number.isdigit() for number in numbers)
@@ -125,7 +124,7 @@ def _are_values(header: Sequence[str]) -> bool:
 
 
 def _example(columns: int) -> list[str]:
-    """Names for so many columns, the last of which is the target."""
+    """Returns example column names for an error message; the last one is the target."""
     count = columns - 1
     features = ["x"] * count if count < 2 else [f"x.{number}" for number in range(min(count, 3))]
     return [*features, *(["..."] if count > 3 else []), "y"]
@@ -154,7 +153,7 @@ def _unnamed(path: Path, dialect: Dialect) -> InvalidData:
 def _columns(
     path: Path, dialect: Dialect, groups: Mapping[str, Sequence[int]], options: TableOptions
 ) -> dict[int, Column]:
-    """What collects the cells of each column that is read, by its position."""
+    """Creates the accumulator for each csv column that is read, by position."""
     for name in options.classes:
         members = [dialect.header[place] for place in groups.get(name, ())]
         if members and members != [name]:
@@ -173,9 +172,9 @@ def _columns(
 
 
 def _read_lines(path: Path, dialect: Dialect, columns: Mapping[int, Column]) -> str:
-    """Read the rows line by line, without other libraries. Returns a remark about cells that span lines, or ''.
+    """Read the rows with Python's csv reader. Returns a note about multi-line cells, or ''.
 
-    Raises :class:`AnotherDialect` if such cells, or errors, only show that the file does not use quotation marks.
+    Raises :class:`AnotherDialect` if such cells, or errors, only show that the file does not use quoting.
     """
     width = len(dialect.header)
     with path.open(newline="", encoding=dialect.encoding) as file:
@@ -240,7 +239,7 @@ def _contents(
     options: TableOptions,
     remark: str,
 ) -> Contents:
-    """``remark``: about the rows, for the user."""
+    """Checks the accumulated columns and converts them to the file's contents. ``remark``: a note about the rows, for the user."""
     series: dict[str, Series] = {}
     numbers: dict[str, list[Cells]] = {}
     text: dict[str, str] = {}
@@ -311,8 +310,10 @@ def _check_first_row(path: Path, dialect: Dialect, columns: Sequence[Cells]) -> 
 def _dtypes(
     numbers: Mapping[str, Sequence[Cells]], made: Mapping[str, Sequence[str]], asked: Mapping[str, str]
 ) -> tuple[dict[str, tuple[str, bool]], list[str]]:
-    """The dtype of each column, which columns that become one (``made``) have in common, and whether all whole numbers must be
-    exact in it. Also remarks about those that are float64 although nobody ``asked`` for it."""
+    """Returns per column its dtype and whether integers must be exact in it, and notes on columns that were widened to float64.
+
+    The sources of a combined column (``made``) share a dtype. ``asked``: the dtypes that the user requested.
+    """
     used = {member for members in made.values() for member in members}
     dtypes: dict[str, tuple[str, bool]] = {}
     remarks: list[str] = []
@@ -333,7 +334,7 @@ def _dtypes(
 
 
 def _joined(cells: Sequence[Cells], grouped: bool, dtype: str, exact: bool, missing_allowed: bool) -> Series:
-    """A column of numbers from its elements."""
+    """Builds one numeric dataset column from the csv columns of its elements (``x.0``, ``x.1``, ...)."""
     for column in cells:
         column.check(missing_allowed)
     if grouped:

@@ -1,4 +1,4 @@
-"""Finds out how a csv or tsv file is written: its encoding, its separator, and the line with the names of its columns."""
+"""Detects the dialect of a csv or tsv file: its encoding, separator and header line."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from dcnr.errors import InvalidData
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
 """The separators that are detected, with their names."""
 LINES = 100
-"""The number of lines that are examined."""
+"""Number of leading lines from which the dialect is detected."""
 LINE_CHARACTERS_MOST = 16 << 20
-"""Longer lines do not belong to a table. Reading them would take memory without limit."""
+"""Maximum line length: longer lines do not belong to a table, and would take unbounded memory."""
 TITLES_MOST = 20
-"""The header is among this number of rows."""
+"""Number of leading rows in which the header is searched for."""
 _OTHER_KINDS = {
     b"PK\x03\x04": "an Excel workbook (xlsx) or another zip archive: open it in a spreadsheet and save it as 'CSV UTF-8'",
     b"\xd0\xcf\x11\xe0": "an old Excel workbook (xls): open it in a spreadsheet and save it as 'CSV UTF-8'",
@@ -34,15 +34,15 @@ _OTHER_KINDS = {
     b"<html": "a web page: download the file itself",
     POINTER: POINTED,
 }
-"""Beginnings of files that are no csv, in lower case where they are text, with what to do."""
+"""Magic numbers of non-csv files (textual ones in lower case), each with a description and advice."""
 UNQUOTED = ("\t", "|")
 """Separators that text rarely contains, so that programs write it without quotation marks around it."""
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
-"""A first line by which spreadsheets are told the separator."""
+"""Matches the first line ``sep=;`` that tells spreadsheets the separator."""
 
 
 class AnotherDialect(Exception):
-    """Later lines show that a file is written in another way than its first ones. It must be read again with ``changes``."""
+    """The dialect guessed from the first lines turned out to be wrong. The file must be read again with ``changes`` to it."""
 
     def __init__(self, **changes: Any) -> None:
         super().__init__(changes)
@@ -51,7 +51,7 @@ class AnotherDialect(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dialect:
-    """How a file is written. ``lines``: number of lines up to the end of the header, which has the columns' names."""
+    """Format of a csv or tsv file. ``lines``: number of lines up to and including the header."""
 
     encoding: str
     separator: str
@@ -61,12 +61,12 @@ class Dialect:
     """Number of rows above the header."""
     decimal: str = "."
     certain: bool = False
-    """Whether other files show the decimal mark."""
+    """Whether ``decimal`` is known from other files of the dataset, not guessed."""
     quoted: bool = True
     """Whether quotation marks can enclose a cell. Otherwise they are text like all other characters."""
 
     def notes(self) -> tuple[str, ...]:
-        """What differs from a plain csv."""
+        """Returns notes for the user on how the file differs from a plain csv."""
         found = []
         if self.encoding == WINDOWS:
             found.append(
@@ -86,7 +86,7 @@ class Dialect:
 
 
 def dialect_of(path: Path) -> Dialect:
-    """Raises :class:`InvalidData` if there is no text, and :class:`UnicodeDecodeError`."""
+    """Detect the dialect of a file. Raises :class:`InvalidData` if it is empty or no csv, and :class:`UnicodeDecodeError`."""
     encoding = _encoding(path)
     with path.open(newline="", encoding=encoding) as file:
         lines = [line for line in (file.readline(LINE_CHARACTERS_MOST) for _ in range(LINES)) if line]
@@ -124,11 +124,11 @@ def _encoding(path: Path) -> str:
 
 
 Row = tuple[int, list[str]]
-"""The number of its last line, and its fields without surrounding spaces."""
+"""A csv row: the number of its last line, and its fields without surrounding spaces."""
 
 
 def rows_of(lines: Iterable[str], separator: str, *, strict: bool = False, quoted: bool = True) -> Any:
-    """A reader of :mod:`csv`. It refuses cells of 131,072 characters by default, also in columns that nobody reads."""
+    """Creates a :mod:`csv` reader with a raised cell limit: the default of 131,072 characters also applies to unused columns."""
     csv.field_size_limit(LINE_CHARACTERS_MOST)
     return csv.reader(
         lines,
@@ -158,7 +158,7 @@ def _rows(lines: Sequence[str], separator: str) -> list[Row]:
             if any(cells):
                 found.append((reader.line_num, cells))
     except csv.Error:
-        pass  # Whoever reads the complete file reports it with its line.
+        pass  # The reader of the complete file reports it with its line.
     return found
 
 
@@ -171,7 +171,7 @@ def _consistency(rows: Sequence[Row]) -> float:
 
 
 def _refuse_quoted_lines(path: Path, rows: Sequence[Row]) -> None:
-    """Some programs put quotes around each line, which would make one column of all."""
+    """Raises :class:`InvalidData` if each line is quoted as a whole, as some programs do: the table would have a single column."""
     if len(rows) < 2 or any(len(cells) > 1 for _, cells in rows):
         return
     for separator in SEPARATORS:
@@ -183,7 +183,7 @@ def _refuse_quoted_lines(path: Path, rows: Sequence[Row]) -> None:
 
 
 def _titles(rows: Sequence[Row]) -> int:
-    """The number of rows above the header. They have fewer fields with text than the header, which has no numbers."""
+    """Returns the number of title rows above the header. They have fewer non-empty fields than the header, which has no numbers."""
     width = Counter(len(cells) for _, cells in rows).most_common(1)[0][0]
     most = 0
     for number, (_, cells) in enumerate(rows[:TITLES_MOST]):

@@ -15,7 +15,7 @@ MARKS = (
     *((codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32")),
     *((codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16")),
 )
-"""Byte order marks."""
+"""Byte order marks, each with its codec."""
 READ_BYTES = 1 << 20
 _NOT_WINDOWS = bytes([*range(0x09), *range(0x0E, 0x1A), 0x81, 0x8D, 0x8F, 0x90, 0x9D])
 """Control characters that text does not have, and the bytes to which Windows-1252 assigns no character."""
@@ -23,7 +23,7 @@ _WESTERN_UTF8 = re.compile(rb"\xc3[\x80-\xbf]|\xe2[\x80-\x82][\x80-\xbf]|\xef\xb
 """Accented letters, punctuation and the byte order mark in UTF-8. In Windows-1252 they would be sequences that no language has."""
 _HIGH_RUN = re.compile(rb"[\x80-\xff]+")
 _WESTERN_RUN_MOST = 3
-"""Western words have few letters outside of ASCII in a row. Words of other scripts consist of nothing else."""
+"""Longest plausible run of non-ASCII bytes in Western text. Words of other scripts consist of nothing else."""
 
 
 def encoding_of(path: Path, start: bytes) -> str:
@@ -44,12 +44,12 @@ def encoding_of(path: Path, start: bytes) -> str:
 
 @lru_cache(maxsize=1024)
 def _scan_once(path: Path, _version: tuple[int, int, int]) -> str:
-    """:func:`_scan` for one version of a file, whose header is read several times before its rows are."""
+    """Cached :func:`_scan` per version of a file, because its header is read several times before its rows are."""
     return _scan(path)
 
 
 def _scan(path: Path) -> str:
-    """UTF-8 or Windows-1252, which only the whole file tells apart."""
+    """Returns the codec, UTF-8 or Windows-1252, which only a scan of the whole file tells apart."""
     invalid = _first_invalid(path)
     if invalid is None:
         return UTF8

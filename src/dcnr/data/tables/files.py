@@ -36,28 +36,26 @@ SHOWN_LABELS = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Table:
-    """Columns of one or more files. ``labels`` has the labels of columns of classes, whose values are positions in them."""
+    """Columns of one or more files. ``labels``: the label list of each class column, whose values are indexes into it."""
 
     arrays: Arrays
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     notes: Mapping[str, str] = field(default_factory=dict)
-    """How the files were understood, in words for the user."""
+    """Notes for the user on how the files were interpreted, by heading."""
     left_out: tuple[str, ...] = ()
-    """Columns that contain text."""
+    """Names of the columns that were left out because they contain text."""
 
 
 def read_table(files: Sequence[Path], options: TableOptions | None = None) -> Table:
-    """Read one table, see :func:`read_tables`."""
+    """Read one table from the concatenated rows of ``files``, as :func:`read_tables` does."""
     return read_tables([files], options)[0]
 
 
 def read_tables(parts: Sequence[Sequence[Path]], options: TableOptions | None = None) -> list[Table]:
-    """Read the parts of a dataset, each from its own files, with the same labels.
+    """Read the splits of a dataset, each from its own files, with shared class labels.
 
-    The rows of the files of a part are joined, so they must have the same columns. An npy file is one column with the name
-    of the file, so npy files with different names give different columns. Raises :class:`InvalidData` with the name of a file
-    that cannot be read, differs from those before it or does not fit its dtype, and :class:`UsageError` for a missing library
-    and for options about unknown columns.
+    The files of a split are concatenated, so they must have the same columns; only an npy file is one column, named after the file. Raises
+    :class:`InvalidData` for an unreadable or mismatched file, :class:`UsageError` for a missing library or unknown column.
     """
     paths = [path for files in parts for path in files]
     options = options or TableOptions()
@@ -72,10 +70,7 @@ def read_tables(parts: Sequence[Sequence[Path]], options: TableOptions | None = 
 
 
 def column_names(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
-    """The names of the arrays or columns. ``labelled``: columns of classes, which are no elements of another one.
-
-    Raises :class:`InvalidData` if the file cannot be read.
-    """
+    """Returns a file's column names. The class columns ``labelled`` are never grouped as ``x.0``, ``x.1``. Raises :class:`InvalidData`."""
     kind = path.suffix.lower()
     try:
         if kind in SEPARATED:
@@ -96,7 +91,7 @@ def _nameable(path: Path) -> Iterator[str]:
 
 
 def _with_labels(path: Path, contents: Contents, options: TableOptions) -> Iterator[str]:
-    """The columns whose values are labels, if their labels are known."""
+    """Yields the columns that may hold class labels: text columns, and integer columns whose known labels are numbers."""
     yield from contents.text
     for name in filter(options.has_numbers_as_labels, contents.series):
         values: Any = contents.series[name].values
@@ -107,7 +102,7 @@ def _with_labels(path: Path, contents: Contents, options: TableOptions) -> Itera
 
 
 def _all_contents(files: Sequence[Path], options: TableOptions) -> dict[Path, Contents]:
-    """The contents of all files. Where marks in numbers can be read in two ways, the other files decide."""
+    """Reads all files. Where a file's decimal mark is ambiguous, the other files decide."""
     found: dict[Path, Contents] = {}
     unclear: dict[Path, UnclearNumber] = {}
     for path in files:
@@ -148,7 +143,7 @@ def _check_memory(files: Sequence[Path], options: TableOptions) -> None:
 def joined(
     parts: Sequence[Sequence[Path]], contents: Sequence[Sequence[Contents]], options: TableOptions
 ) -> list[Table]:
-    """The tables of the files in ``parts`` from their contents, with common labels."""
+    """Concatenates the contents of each split's files into one table, with shared class labels."""
     every = [content for part in contents for content in part]
     options.check_names(dict.fromkeys(name for content in every for name in content.names))
     labels: dict[str, tuple[str, ...]] = {}
@@ -162,8 +157,7 @@ def joined(
 
 
 def _combined(tables: Sequence[Table], contents: Sequence[Contents], options: TableOptions) -> list[Table]:
-    """The tables with the columns that are made of others. Class numbers that become part of one also stay in a column of their
-    own, see :func:`~dcnr.session.dataset.kept_name`."""
+    """Adds the combined columns. A class column that is merged into one also stays separately (:func:`~dcnr.session.dataset.kept_name`)."""
     text = {name: value for content in contents for name, value in content.text.items()}
     read = {*tables[0].arrays, *text}
     names = [name for name in dict.fromkeys(name for content in contents for name in content.names) if name in read]
@@ -224,7 +218,7 @@ def _contents(path: Path, options: TableOptions) -> Contents:
 
 
 def complete(path: Path, name: str, series: Series, options: TableOptions) -> Series:
-    """Convert a column to its dtype. NaN and infinity are missing values, which are refused, or 0 in a row that is marked."""
+    """Convert a column to its requested dtype. NaN and infinity count as missing: they are refused, or zeroed with their row marked."""
     values, missing = series.values, series.missing
     if values.dtype.kind == "f" and not np.isfinite(values).all():
         nan = ~np.isfinite(values)
@@ -318,7 +312,7 @@ def _joined(
 
 
 def _added(labels: Sequence[str], known: Sequence[str] | None) -> str:
-    """The labels after those that are ``known`` from other data; '' = there are none, or no other data."""
+    """Lists the labels beyond those ``known`` from other data, for a note; '' = there are none, or no other data."""
     new = [] if known is None else labels[len(known) :]
     more = f" and {len(new) - SHOWN_LABELS:,} others" if len(new) > SHOWN_LABELS else ""
     return f"{', '.join(new[:SHOWN_LABELS])}{more}"

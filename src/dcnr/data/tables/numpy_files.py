@@ -49,7 +49,7 @@ def names_in(path: Path) -> tuple[str, ...]:
 
 
 def read_arrays(path: Path, names: Collection[str]) -> Arrays:
-    """These arrays of an npz file. Raises :class:`InvalidData` if they cannot be read or contain no numbers."""
+    """Read the named arrays of an npz file. Raises :class:`InvalidData` if they cannot be read or contain no numbers."""
     try:
         found = _npz(path, names)
     except (MemoryError, *UNREADABLE) as error:
@@ -88,7 +88,7 @@ def _archive(file: BinaryIO) -> Any:
 
 
 def _npz(path: Path, names: Collection[str] | None = None) -> Arrays:
-    """``names``: the arrays to read; ``None`` = all."""
+    """Read the arrays ``names`` of an npz file; ``None`` = all."""
     with path.open("rb") as file:
         archive = _archive(file)
         found: Arrays = {}

@@ -1,4 +1,4 @@
-"""Reads parquet files."""
+"""Reads tables from parquet files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dcnr.session.dataset import listed
 
 
 def read_parquet(path: Path, options: TableOptions) -> Contents:
-    """Raises :class:`UsageError` without pyarrow, :class:`ValueError` for a damaged file, :class:`InvalidData`."""
+    """Read a parquet table. Raises :class:`UsageError` without pyarrow, :class:`ValueError` for a damaged file, :class:`InvalidData`."""
     try:
         import pyarrow.compute
         from pyarrow import parquet
@@ -113,7 +113,7 @@ def _is_numeric(kind: Any, pyarrow: Any) -> bool:
 
 
 def _from_decimal(path: Path, name: str, column: Any, rounds: bool, pyarrow: Any) -> Any:
-    """Whole numbers become int64, others float64. ``rounds``: digits that float64 does not have may be lost."""
+    """Cast a decimal column to int64 if it has no fraction, else to float64. ``rounds``: digits beyond float64 may be lost."""
     if column.type.scale <= 0:
         try:
             return column.cast(pyarrow.int64())

@@ -27,10 +27,10 @@ SHOWN_VALUES = 8
 """Number of values of a row that are shown of each column."""
 
 Side = tuple[Mapping[str, NDArray[np.generic]], NDArray[np.intp]]
-"""Columns, and the rows of a split in order."""
+"""One split of a table: the columns, and the indexes of the split's rows in order."""
 
 MUCH_HELD_OUT = 3
-"""If this many times more rows than requested are held out, the user is told."""
+"""The user is warned if the validation split has this many times more rows than requested."""
 
 
 def prepare_columns(
@@ -43,11 +43,11 @@ def prepare_columns(
     notes: Mapping[str, str] | None = None,
     from_files: bool = False,
 ) -> PreparedDataset:
-    """Prepare named arrays, whose first axis is the row. Integers and booleans become int64, and float16 becomes float32.
+    """Make a dataset of named arrays, whose first axis is the row. Integers and booleans become int64, and float16 becomes float32.
 
-    ``split``: share of held-out rows, if ``validation`` is not given. Rows are split by the hash of their values, so that
-    equal rows are on the same side. ``labels``: of columns of classes, whose values are positions in them. ``notes``: how the columns were read, for the user. ``from_files``: the dtype of a column says less about its numbers than
-    that of an array, so later conversions do not round whole numbers. Raises :class:`InvalidData` if the numbers of rows differ or an array has another type.
+    ``split``: share of held-out rows without ``validation``, chosen by hash so that equal rows are in the same split. ``labels``: the label
+    list of each class column. ``notes``: for the user. ``from_files``: dtypes were inferred from files, so later conversions must not round
+    integers. Raises :class:`InvalidData` if the numbers of rows differ or an array has another type.
     """
     check_split(split)
     train = {key: column_array(key, value) for key, value in arrays.items()}
@@ -117,7 +117,7 @@ def prepare_columns(
             made = exactly(f"column {key!r}", values, dtype, remedy, rounds=not from_files)
             return made.reshape(len(made), *needed[key].shape)
 
-        # The numbers of classes have labels only as whole numbers.
+        # Class indexes keep their labels only in an integer column.
         kept = {
             key: kept_name(key, key)
             for key in labels or {}
@@ -149,7 +149,7 @@ def prepare_columns(
 
 
 def _shown_columns(columns: Sequence[Column], known: Sequence[Column] = ()) -> str:
-    """``known``: columns that are left out."""
+    """Lists name, dtype and shape of the columns that are not among ``known``, for a message."""
     shown = (f"{c.name} {c.dtype} {list(c.shape) if c.shape else ''}".rstrip() for c in columns if c not in known)
     return listed(shown) or "no others"
 
@@ -166,7 +166,7 @@ def _shown_value(value: Any) -> str:
 def prepare_tables(
     parts: Sequence[Sequence[Path]], options: TableOptions, *, name: str, split: float
 ) -> PreparedDataset:
-    """Prepare files with tables: those for training, and those for validation if they are separate."""
+    """Make a dataset of table files. ``parts``: the training files, then the validation files if they are separate."""
     table, *held = read_tables(parts, options)
     validation = held[0].arrays if held else None
     prepared = prepare_columns(
@@ -203,7 +203,7 @@ def table_of(arrays: Mapping[str, ArrayLike], options: TableOptions) -> Table:
 
 
 def _ignored(column: str, sides: Sequence[Side], objects: dict[str, bytes]) -> Ignored | None:
-    """The number of ignored positions in each row; ``None`` if there are none."""
+    """Stores as shards how many targets of each row are ``IGNORED_TARGET``; ``None`` if the column has none."""
     counts = []
     for values, rows in sides:
         found = values[column] == IGNORED_TARGET

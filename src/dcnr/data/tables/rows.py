@@ -1,4 +1,4 @@
-"""Reads new rows for a network from a file: only the columns that it needs, so that nothing in the others matters."""
+"""Reads a model's inputs for a forward pass from a file: only the columns that it needs, so errors in the others do not matter."""
 
 from __future__ import annotations
 
@@ -18,10 +18,7 @@ ChooseColumns = Callable[[Sequence[str]], tuple[Mapping[str, Sequence[str]], Col
 
 
 def names_in(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
-    """The names of the arrays or columns. ``labelled``: columns of classes, which are no elements of another one.
-
-    Raises :class:`UsageError` if there is no such file, and :class:`InvalidData` if it has neither arrays nor a table.
-    """
+    """Returns the column names of an input file. Raises :class:`UsageError` if it is missing, :class:`InvalidData` if it is no table."""
     if not path.is_file():
         raise UsageError(f"input file not found: {path}")
     if path.suffix.lower() not in KINDS:
@@ -32,11 +29,10 @@ def names_in(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
 
 
 def read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseColumns) -> Arrays:
-    """An array for each input. ``labels``: those that the network has learned, by column of a table, in the order of their
-    numbers. ``choose`` gets the names in the file, and says of which columns each input is made
-    (:mod:`dcnr.data.tables.combined`), and which columns no range includes.
+    """Returns an array for each model input. Raises :class:`InvalidData` for a missing column or value, or an unknown label.
 
-    Raises :class:`InvalidData` for a missing column or value, and for text whose number the network has not learned.
+    ``labels``: the class labels that the model has learned, by column, in index order. ``choose`` maps the file's column names to the
+    source columns of each input (:mod:`dcnr.data.tables.combined`), and to the columns that ranges skip.
     """
     names = names_in(path, labels)
     columns, alone = choose(names)

@@ -22,7 +22,7 @@ _Value = TypeVar("_Value")
 DTYPES = ("float32", "float64", "int64")
 """Dtypes of a dataset, which a caller may request for a column."""
 MISSING = ("refuse", "drop", "zero")
-"""What to do with missing values: refuse the file, leave out the row, or put 0 in their place."""
+"""Policies for missing values: refuse the file, drop the row, or put 0 in their place."""
 MISSING_TEXTS = frozenset(
     (
         *("", "nan", "-nan", "na", "n/a", "<na>", "null", "none", "?", "\\n"),
@@ -43,7 +43,7 @@ MISSING_TEXTS = frozenset(
         ),
     )
 )
-"""How programs write a missing value, in lower case."""
+"""Lower-case spellings of a missing value."""
 INDEX = re.compile(r"Unnamed: 0(?:\.[0-9]+)*|__index_level_[0-9]+__")
 """Names that pandas gives to the index of a table."""
 _WHOLE = re.compile(r"-?[0-9]{1,18}")
@@ -60,7 +60,7 @@ def composed(text: str) -> str:
 
 
 def spelled_part(part: str, names: Collection[str]) -> str:
-    """The name of a column, or a range of columns, as ``names`` spell it (:func:`~dcnr.session.columns.spelled`)."""
+    """Returns a column name or range in the spelling of ``names`` (:func:`~dcnr.session.columns.spelled`)."""
     whole = spelled(part, names)
     return whole if whole in names else RANGE.join(spelled(end, names) for end in part.split(RANGE))
 
@@ -73,10 +73,10 @@ def spelled_keys(by_column: Mapping[str, _Value], names: Collection[str]) -> dic
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableOptions:
-    """How tables are read. Names are those of the dataset's columns: ``x``, not ``x.0``."""
+    """Options for reading tables. Names are those of the dataset's columns: ``x``, not ``x.0``."""
 
     dtypes: Mapping[str, str] = field(default_factory=dict)
-    """Columns to convert."""
+    """Requested dtype by column name."""
     classes: tuple[str, ...] = ()
     """Columns whose values are labels, which are numbered in sorted order."""
     missing: str = "refuse"
@@ -85,11 +85,11 @@ class TableOptions:
     without: tuple[str, ...] = ()
     """Columns that are left out."""
     columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Columns that are made of others, see :mod:`dcnr.data.tables.combined`."""
+    """Source columns or ranges of each combined column (:mod:`dcnr.data.tables.combined`)."""
     named: tuple[str, ...] = ()
-    """Columns that a network reads under their own names. They are no index, and no range includes them."""
+    """Columns that the model reads under their own names. They never count as a pandas index, and ranges skip them."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Labels that have numbers already, by column. Text in such a column is read as classes, and so are numbers if they are labels."""
+    """Class labels with fixed indexes, by column. Text in such a column is read as classes, and so are numbers if they are labels."""
     decimal: str = ""
     """The decimal mark of csv files, if other files of the dataset show it."""
 
@@ -129,11 +129,11 @@ class TableOptions:
 
     @property
     def alone(self) -> tuple[str, ...]:
-        """Those of ``named`` that are columns of the file."""
+        """The columns of ``named`` that come straight from the file, and are not combined."""
         return tuple(name for name in self.named if name not in self.columns)
 
     def has_numbers_as_labels(self, name: str) -> bool:
-        """Whether labels that are known of a column are numbers, but not those of their classes."""
+        """Whether a column's known labels include integers, and differ from their own indexes 0, 1, 2, ..."""
         labels = self.labels.get(name, ())
         return any(map(_WHOLE.fullmatch, labels)) and tuple(labels) != tuple(map(str, range(len(labels))))
 
@@ -160,10 +160,7 @@ class TableOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Series:
-    """One column. ``missing``: in which rows values are missing, which are 0 in ``values``; ``None`` = in none.
-
-    ``labels``: of a column of classes, whose ``values`` are positions in it.
-    """
+    """One column of one file. ``missing``: mask of missing rows, which are 0 in ``values``. ``labels``: what class indexes stand for."""
 
     values: NDArray[np.generic]
     missing: NDArray[np.bool_] | None = None
@@ -172,38 +169,35 @@ class Series:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """What one file contains."""
+    """The parsed columns of one table file."""
 
     series: dict[str, Series]
     names: tuple[str, ...]
-    """All columns, also those that are not read."""
+    """Names of all columns of the file, also of those that are not read."""
     text: dict[str, str] = field(default_factory=dict)
-    """Columns that are left out because they contain text, each with a value."""
+    """A sample value of each column that is left out because it contains text."""
     notes: tuple[str, ...] = ()
-    """How the file was understood, in words for the user."""
+    """Notes for the user on how the file was interpreted."""
     decimal: str = ""
     """The decimal mark of a csv, if its numbers show it."""
     unclear_mark: str = ""
-    """The mark in numbers of a csv that may all be whole ones with separators of thousands."""
+    """The point or comma in a csv file's numbers, if it could be a thousands separator in all of them; otherwise ''."""
 
 
 def index_notes(names: Iterable[str], options: TableOptions) -> list[str]:
-    """Tells which columns are left out because they are an index."""
+    """Returns a note on the columns that are left out because they are a pandas index."""
     found = [name for name in names if options.is_index(name) and name not in options.without]
     return [f"the index {listed(found)} is left out"] if found else []
 
 
 def missing_label(found: str, place: str = "") -> str:
-    """A message for a missing label, without the column. ``place``: in which row it is."""
+    """Returns the message for a missing label, without the column's name. ``place``: text that names the row."""
     other = f", and if {found!r} is a label, write it in another way" if found else ""
     return f"found {found!r}{place}, expected a label: {DROP_REMEDY}{other}"
 
 
 def labelled(where: str, values: NDArray[Any], missing: str) -> Series:
-    """A column of classes from an array of text, whole numbers or booleans.
-
-    Raises :class:`InvalidData` for another one, and for a missing label unless ``missing`` is ``drop``.
-    """
+    """Encodes text, integers or booleans as a class column. Raises :class:`InvalidData` for others, and for undropped missing labels."""
     if values.ndim != 1 or values.dtype.kind not in "iubU":
         raise InvalidData(f"{where}: found {values.dtype} {list(values.shape[1:])}, expected one label per row")
     if values.dtype.kind == "U":
@@ -217,10 +211,10 @@ def labelled(where: str, values: NDArray[Any], missing: str) -> Series:
 
 
 def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
-    """A column of classes. ``codes`` are positions in ``labels``; the result has the labels in order, as numbers if all are
-    whole numbers, else as text. Spellings of missing values are no labels.
+    """Builds a class column from ``codes``, indexes into ``labels``, with the labels sorted: numerically if all are integers.
 
-    pandas writes the labels 1 and 2 as 1.0 and 2.0 if one was missing, so these are the same."""
+    Spellings of missing values are no labels. 1.0 equals 1, because pandas writes integer labels that way if one was missing.
+    """
     written = [found[1] if (found := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
     order = sorted({label for label in written if label.lower() not in MISSING_TEXTS})
     if all(map(_WHOLE.fullmatch, order)):
@@ -232,6 +226,6 @@ def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
 
 
 def shown_labels(labels: Sequence[str]) -> str:
-    """The numbers of classes with their labels, for the user."""
+    """Lists the first class indexes with their labels, for the user."""
     shown = ", ".join(f"{number} {label}" for number, label in enumerate(labels[:SHOWN_LABELS]))
     return f"{shown}, ... ({len(labels):,} in all)" if len(labels) > SHOWN_LABELS else shown

@@ -1,7 +1,4 @@
-"""Text in files, and the datasets made of it: tokens, whose documents are separated by an end-of-text token.
-
-Decoding gives exactly the same text, unless the caller accepts a tokenizer that changes it.
-"""
+"""Text datasets: tokenized documents, separated by an end-of-text token. Tokenization is lossless unless the caller accepts otherwise."""
 
 from dcnr.data.text.documents import has_text
 from dcnr.data.text.files import data_files, default_name, python_corpus

@@ -1,4 +1,4 @@
-"""Chats in JSON Lines, whose records have a list of messages in place of a text: says so, and how to make text of them."""
+"""Detects JSON records that hold chat messages instead of text, and suggests a shell command that converts them."""
 
 from __future__ import annotations
 
@@ -8,15 +8,12 @@ from collections.abc import Mapping
 from pathlib import Path
 
 _MESSAGES = (("role", "content"), ("from", "value"))
-"""The fields of a message with its speaker and its text: those of most chat models, and those of ShareGPT."""
+"""Field names of a chat message's speaker and text: as most chat models have them, and as in ShareGPT."""
 _UNPACKED = {".gz": "gzip -dc", ".bz2": "bzip2 -dc", ".xz": "xz -dc", ".zst": "zstd -dc"}
 
 
 def chat_advice(path: Path, record: Mapping[str, object], field: str, is_array: bool = False) -> str:
-    """What a record of the file is, with a command for the shell, if it has a chat, in ``field`` or another one; else ''.
-
-    ``is_array``: the file has one JSON array, not a record on each line.
-    """
+    """Returns a message with a conversion command if any field of the record holds a chat, else ''. ``is_array``: not JSON Lines."""
     for name, messages in {field: record.get(field), **record}.items():
         if not isinstance(messages, list) or not messages:
             continue
@@ -34,7 +31,7 @@ def chat_advice(path: Path, record: Mapping[str, object], field: str, is_array: 
 
 
 def _conversion(path: Path, field: str, speaker: str, text: str, is_array: bool) -> tuple[str, str]:
-    """The command, and the file that it writes into the current folder."""
+    """Returns the shell command that converts chats to text, and the file that it writes into the current folder."""
     plain = path.with_suffix("") if path.suffix.lower() in _UNPACKED else path
     result = shlex.quote(f"{plain.stem}-text.jsonl")
     records = "json.load(sys.stdin.buffer)" if is_array else "map(json.loads, filter(bytes.strip, sys.stdin.buffer))"

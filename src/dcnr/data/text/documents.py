@@ -1,7 +1,4 @@
-"""Reads documents as a stream: text files, and the text field of JSON Lines and parquet files, compressed or not.
-
-A text file is one document, a record is one document. Memory does not depend on the size of a file.
-"""
+"""Streams documents from text, JSON Lines and parquet files, compressed or not, in bounded memory. Each text file or record is one."""
 
 from __future__ import annotations
 
@@ -33,17 +30,17 @@ from dcnr.model.invisible import name_at
 from dcnr.session.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
-"""Documents are read in pieces of this length."""
+"""Length of the chunks in which documents are streamed."""
 READ_BYTES = 1 << 18
 RECORD_BYTES_MOST = 160 << 20
-"""Most memory for a line of a JSON Lines file, whose text takes as much again. A character takes 1 to 4 bytes."""
+"""Memory limit for one line of a JSON Lines file; its parsed text takes as much again. A character takes 1 to 4 bytes."""
 BATCH_RECORDS = 256
 BATCH_BYTES = 8 << 20
-"""So much is read of a parquet file at a time, if its records are of similar lengths."""
+"""Bytes read from a parquet file at a time, if its records are of similar lengths."""
 COUNTED_BYTES = 64 << 20
-"""Invalid sequences are counted in this much of a file after the first one."""
+"""Bytes of a file, from its first invalid sequence on, in which invalid sequences are counted for the error message."""
 MOSTLY_INVALID = 0.3
-"""With this many invalid sequences per byte, little would remain of the text if they were replaced."""
+"""Invalid sequences per byte above which replacing them is not offered, because little of the text would remain."""
 _CONVERT = (
     "Save text in an older encoding as UTF-8: `iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW`, or with another encoding, such as "
     "WINDOWS-1251, SHIFT_JIS or GBK"
@@ -68,7 +65,7 @@ _DECODERS: dict[str, Callable[[bytes, str, bool], tuple[str, int]]] = {
 }
 
 Chunk = tuple[str, bool]
-"""A piece of a document, and whether it is the last one."""
+"""A chunk of a document's text, and whether it is the document's last."""
 
 
 def has_text(path: Path) -> bool:
@@ -78,14 +75,13 @@ def has_text(path: Path) -> bool:
 
         schema = parquet.read_schema(path)
     except (ImportError, OSError, ArrowException):
-        return False  # Whoever reads the file explains it.
+        return False  # The file's reader reports the error.
     kinds = [field.type for field in schema if field.name == TEXT_FIELD]
     return len(kinds) == 1 and (types.is_string(kinds[0]) or types.is_large_string(kinds[0]))
 
 
 class Unreadable(InvalidData):
-    """A file is not text, or damaged. ``remedy``: what to do with such a file. ``option``: how to read it as it is, which changes how
-    all files are read."""
+    """A file is not text, or damaged. ``remedy``: advice for this file. ``option``: a flag that accepts it, but applies to all files."""
 
     def __init__(self, reason: str, path: Path = Path(), remedy: str = "", option: str = "") -> None:
         super().__init__(". ".join(filter(None, (reason, remedy, option))))
@@ -97,20 +93,17 @@ class Unreadable(InvalidData):
 
 @dataclass(slots=True)
 class Corpus:
-    """Documents in files, which can be read several times.
-
-    ``text_field``: the field of a record with the text. ``invalid_utf8``: ``refuse`` or ``replace``.
-    """
+    """Documents in a list of files, readable several times. ``text_field``: the records' text field. ``invalid_utf8``: refuse or replace."""
 
     files: Sequence[Path]
     text_field: str = ""
     invalid_utf8: str = "refuse"
     replaced: int = 0
-    """Invalid sequences that the last reading replaced."""
+    """Number of invalid byte sequences that the last pass over the files replaced."""
     read_bytes: int = 0
-    """Bytes of files that the current reading has passed."""
+    """Progress of the current pass over the files, in bytes on disk."""
     looks_like: str = ""
-    """What the files seem to be if they are read as text but look like a table or JSON, and how to add them as that."""
+    """Warning with advice if the files are read as text but look like a table or JSON; '' = none."""
 
     def __post_init__(self) -> None:
         """Raises :class:`UsageError` if the files are of several kinds, or have no fields but ``text_field`` is given."""
@@ -125,16 +118,12 @@ class Corpus:
 
     @property
     def kind(self) -> str:
-        """What the files are, in words."""
+        """The kind of the files, as shown to the user."""
         kind = kind_of(self.files[0])
         return "text" if kind == "text" else f"text, from the field {self.text_field or TEXT_FIELD!r} of {kind}"
 
     def pieces(self) -> Iterator[Chunk]:
-        """The documents in the order of the files, without empty ones.
-
-        Raises :class:`Unreadable` for a file that is not text, and :class:`InvalidData` for what is wrong in a record. Both name the
-        file and the reason.
-        """
+        """Yields the chunks of all non-empty documents. Raises :class:`Unreadable` for a file, :class:`InvalidData` for a bad record."""
         self.replaced = self.read_bytes = 0
         for path in self.files:
             before = self.read_bytes
@@ -150,7 +139,7 @@ class Corpus:
             self.read_bytes = before + path.stat().st_size
 
     def unreadable(self, files: Iterable[Path], passed: Callable[[int], None]) -> Iterator[Unreadable]:
-        """The errors of all ``files`` that are not text, or damaged. ``passed`` is called with the bytes that have been read."""
+        """Yields an error for each of ``files`` that is not text, or damaged. ``passed`` is called with the bytes read so far."""
         for path in files:
             before = self.read_bytes
             try:
@@ -169,7 +158,7 @@ class Corpus:
             if path == self.files[0] and not waiting:
                 self._recognize(path, text)
             waiting += text
-            # One piece waits, because the last one is marked.
+            # Hold one chunk back, because the last one must be marked.
             while len(waiting) > PIECE_CHARACTERS:
                 yield waiting[:PIECE_CHARACTERS], False
                 waiting = waiting[PIECE_CHARACTERS:]
@@ -177,10 +166,7 @@ class Corpus:
             yield waiting, True
 
     def _recognize(self, path: Path, beginning: str) -> None:
-        """Raises :class:`InvalidData` for JSON and tables whose extension says that they are data.
-
-        Among other files, as in a folder with programs, they are text like them.
-        """
+        """Raises :class:`InvalidData` for JSON or a table with a data extension. Among files of mixed extensions, they count as text."""
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
         found, remedy = structure(beginning)
@@ -189,7 +175,7 @@ class Corpus:
         self.looks_like = found and f"{found}, but is read as text; if that is not what you want, {remedy}"
 
     def _decoded(self, path: Path) -> Iterator[str]:
-        """The text of a file as it comes."""
+        """Yields the decompressed and decoded text of a file, block by block."""
         with _opened(path) as (file, raw):
             data = _read(path, file, READ_BYTES)
             encoding, mark = next(((name, mark) for mark, name in MARKS if data.startswith(mark)), ("utf-8", b""))
@@ -217,7 +203,7 @@ class Corpus:
     # --- records -------------------------------------------------------------------------------------------
 
     def _records(self, path: Path) -> Generator[Chunk]:
-        """The text of the records in a JSON Lines file, or in a JSON array, which people give the same extension."""
+        """Yields the documents of a JSON Lines file, or of a JSON array, which people give the same extension."""
         texts = self._decoded(path)
         first = next(texts).removeprefix("\ufeff")
         is_array, parts = bool(json_array.BEGINNING.match(first)), chain((first,), texts)
@@ -236,7 +222,7 @@ class Corpus:
             yield from self._of_record(where, field, record[field])
 
     def _json_lines(self, path: Path, texts: Iterable[str]) -> Iterator[tuple[int, object]]:
-        """The value of each line that is not empty, with the number of the line."""
+        """Yields the line number and the parsed JSON value of each non-empty line."""
         for number, line in enumerate(self._lines(path, texts), 1):
             if not line.strip():
                 continue
@@ -271,7 +257,7 @@ class Corpus:
             raise UsageError(f"{path}: parquet needs pyarrow: pip install 'dcnr[parquet]'") from error
         begun, size = self.read_bytes, path.stat().st_size
         try:
-            # Without a buffer, a whole group of rows would be in memory.
+            # Without a buffer, a whole row group would be in memory.
             with parquet.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False) as table:
                 field = spelled(self.text_field or TEXT_FIELD, table.schema_arrow.names)
                 if field not in table.schema_arrow.names:
@@ -296,7 +282,7 @@ class Corpus:
             )
         if not isinstance(text, str):
             raise InvalidData(f"{where}: found {json.dumps(text, default=str)[:40]} in field {field!r}, expected text")
-        # Each piece alone, because a copy of the text could take much memory.
+        # Chunk by chunk, because a copy of the whole text could take much memory.
         for start in range(0, len(text), PIECE_CHARACTERS):
             piece = text[start : start + PIECE_CHARACTERS]
             try:
@@ -322,7 +308,7 @@ def _no_field(field: str, found: Sequence[str]) -> str:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[tuple[IO[bytes], IO[bytes]]]:
-    """A file as it is read, decompressed if it is compressed, and as it is stored."""
+    """Opens a file, and yields the stream of its decompressed content and the underlying file."""
     try:
         raw = path.open("rb")
     except OSError as error:
@@ -360,7 +346,7 @@ def _replaced(text: str, data: bytes, encoding: str) -> int:
 def _invalid(
     path: Path, file: IO[bytes], data: bytes, encoding: str, passed: int, error: UnicodeDecodeError
 ) -> Unreadable:
-    """The error for a file with invalid text, whose rest is read to count. ``passed``: bytes before ``data``."""
+    """Builds the error for badly encoded text, reading on to count the invalid sequences. ``passed``: bytes before ``data``."""
     found = size = 0
     control = False
     while data:

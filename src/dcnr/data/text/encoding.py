@@ -1,4 +1,4 @@
-"""Encodes documents on all cores, or on a cluster, with the tokens that the ``tokenizers`` library gives for each whole document."""
+"""Tokenizes documents in parallel, span by span, with the same result as encoding each document whole."""
 
 from __future__ import annotations
 
@@ -16,23 +16,22 @@ from dcnr.data.text.tokenizer import Tokenizer, Tokens, Unsuitable
 from dcnr.data.text.workers import workers
 
 PART_CHARACTERS_MOST = 4 * PIECE_CHARACTERS
-"""A part of a document that cannot be cut without a change of tokens, such as a long run without spaces, is cut here."""
+"""Length at which a span is cut even though that changes its tokens, as in a long run without spaces."""
 SEARCHED_CHARACTERS = 4096
-"""A place to cut is searched for in this much text at the end of a part."""
+"""Characters at the end of a span in which a cut position is searched for."""
 SEEN_CHARACTERS = 128
-"""Text on each side of a cut that must have the same tokens with and without it."""
+"""Characters on each side of a cut that must have the same tokens with and without it."""
 CUTS_TRIED = 16
 _CUTS = re.compile(r"(?<=[^\W\d_])(?=\s)|(?<=\S\n)(?=\S)|(?<=[^\w\s])(?=[^\W\d_])")
-"""After a word, at the beginning of a line, and between punctuation and a word."""
+"""Candidate cut positions: after a word, at the beginning of a line, and between punctuation and a word."""
 
 Span = tuple[str, bool, bool]
-"""Text, whether it begins its document, and whether it ends it."""
+"""A span of a document that can be tokenized on its own: (text, begins its document, ends its document)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """``tokens``: of one or several parts. ``documents``: for each of them, its number of tokens and whether it ends its
-    document. ``text_bytes``: of all parts. ``changed``: parts whose tokens do not give exactly the same text."""
+    """Tokens of a batch of spans. ``parts``: (token count, ends its document) per span. ``changed``: spans that do not round-trip."""
 
     tokens: Tokens
     parts: list[tuple[int, bool]]
@@ -41,10 +40,7 @@ class Encoded:
 
 
 def encode(pieces: Iterable[Chunk], tokenizer: Tokenizer, lossy: bool, scheduler: str = "") -> Iterator[Encoded]:
-    """The tokens of a corpus in its order. ``scheduler``: see :func:`~dcnr.data.text.workers.workers`.
-
-    Raises :class:`Unsuitable` if decoding them does not give exactly the same text, unless ``lossy``.
-    """
+    """Yields the tokens of a corpus in order. Raises :class:`Unsuitable` if they do not decode to the same text, unless ``lossy``."""
     with workers(tokenizer, scheduler) as found:
         # Each thread has one batch that it works on, and one that waits.
         running: deque[Future[Encoded]] = deque()
@@ -61,7 +57,7 @@ def encode(pieces: Iterable[Chunk], tokenizer: Tokenizer, lossy: bool, scheduler
 
 
 def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
-    """Lists of parts with about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes of memory per token."""
+    """Groups spans into batches of about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes of memory per token."""
     batch: list[Span] = []
     size = 0
     for part in parts:
@@ -75,7 +71,7 @@ def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
 
 
 def _parts(pieces: Iterable[Chunk], tokenizer: Tokenizer) -> Iterator[Span]:
-    """Divide long documents where that does not change their tokens."""
+    """Regroups chunks into spans, cutting long documents only where that does not change their tokens."""
     text = ""
     begins = True
     for piece, last in pieces:

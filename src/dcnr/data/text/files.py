@@ -1,4 +1,4 @@
-"""Which files a user means by paths, folders and globs, and the name of the dataset that they become."""
+"""Expands a user's paths, folders and globs into files, and derives the default name of their dataset."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def data_files(given: Sequence[str | Path]) -> list[Path]:
 
 
 def default_name(first: str | Path) -> str:
-    """The default name of a dataset: that of its path."""
+    """Returns the default name of a dataset: the stem of its first path."""
     path = Path(first)
     if path.suffix.lower() in COMPRESSED:
         path = path.with_suffix("")

@@ -15,15 +15,12 @@ BEGINNING = re.compile(r"[ \t\r\n]*\[")
 """Matches the beginning of a JSON array."""
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MOST = 16
-"""A syntax error this near to the end of what was read may be a token that continues, such as an escaped surrogate pair."""
+"""A syntax error this close to the end of the buffer may be a cut-off token, such as an escaped surrogate pair."""
 _DECODER = json.JSONDecoder()
 
 
 def elements(path: Path, texts: Iterator[str], element_bytes_most: int) -> Iterator[tuple[int, object]]:
-    """Each element with the line in which it begins. ``texts``: the file in parts, which matches :data:`BEGINNING`.
-
-    Further arrays may follow, as in files that were concatenated. Raises :class:`InvalidData`.
-    """
+    """Yields the first line number and the value of each element of one or more concatenated JSON arrays. Raises :class:`InvalidData`."""
     stream = _ArrayScanner(path, texts, element_bytes_most)
     while stream.peek():
         stream.take("[", "the end of the file after the JSON array")
@@ -35,7 +32,7 @@ def elements(path: Path, texts: Iterator[str], element_bytes_most: int) -> Itera
 
 
 class _ArrayScanner:
-    """The unread part of a text, of which only the beginning is in memory."""
+    """Cursor over streamed JSON text, of which only a window is in memory."""
 
     def __init__(self, path: Path, texts: Iterator[str], bytes_most: int) -> None:
         self._path = path
@@ -55,14 +52,14 @@ class _ArrayScanner:
                 return self._text[self._position : self._position + 1]
 
     def take(self, character: str, expected: str) -> None:
-        """Pass this character. ``expected`` describes it in the error if there is another one."""
+        """Consume ``character``, or raise :class:`InvalidData` with the description ``expected``."""
         if (found := self.peek()) != character:
             shown = name_at(found, 0) or (repr(found) if found else "the end of the file")
             raise InvalidData(f"{self._path}: line {self.line}: found {shown}, expected {expected}")
         self._advance(self._position + 1)
 
     def value(self) -> object:
-        """Pass the JSON value that begins here."""
+        """Consume and return the JSON value at the cursor."""
         while True:
             try:
                 found, end = _DECODER.raw_decode(self._text, self._position)

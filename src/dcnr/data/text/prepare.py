@@ -36,19 +36,18 @@ from dcnr.session.dataset import Column, Manifest, Split, TokenizerRef, tokenize
 
 TRAINING_BYTES = 2_000_000
 TRAINING_BYTES_PER_TOKEN = 500
-"""The tokenizer is trained on the larger of these two amounts. More text changes few merges."""
+"""Bytes of the tokenizer's training sample per vocabulary entry, ``TRAINING_BYTES`` at least. More text changes few merges."""
 TRAINING_BYTES_MOST = 32_000_000
-"""But never on more: the sample is in memory."""
+"""Upper limit for the tokenizer's training sample, which is held in memory."""
 VALIDATION_TOKENS_MIN = 128
-"""Least part of a single document that is held out, unless it is more than a quarter. Shorter documents than two of these
-are all training data."""
+"""Minimum held-out tail of a single document, capped at a quarter. A document shorter than twice this is all training data."""
 TOKENS_MOST = LIMITS.control_bytes // 100 * SHARD_TOKENS
-"""The manifest takes 100 bytes for a shard, and must fit into one message."""
+"""Maximum tokens of a dataset: its manifest takes 100 bytes per shard, and must fit into one message."""
 BYTES_PER_TOKEN = 4
-"""Estimate of the text that one token of a BPE stands for."""
+"""Estimated bytes of text per BPE token."""
 
 Progress = Callable[[str, int, int], None]
-"""Called with what is being done, the bytes that are done, and all bytes (0 = not known). It may raise to stop the work."""
+"""Progress callback: (activity, bytes done, total bytes or 0 if unknown). It may raise to cancel the work."""
 
 
 def prepare_text(
@@ -69,17 +68,14 @@ def prepare_text(
     dask: str = "",
     progress: Progress | None = None,
 ) -> PreparedDataset:
-    """Read, tokenize and split text. ``paths`` are files, folders (with all files below) or globs; ``files`` are the
-    files that they match, if known.
+    """Read, tokenize and split text. ``paths`` are files, folders (recursively) or globs; ``files`` is their expansion, if known.
 
-    ``tokenizer``: ``bpe:N``, ``bytes`` or the path of a ``tokenizer.json``; it only describes ``tokenizer_data``, the content of
-    such a file, if that is given. ``generation``: of the release with that tokenizer. ``split``: share of held-out text.
-    ``context``: tokens per row; text that is too short for one row is refused. ``invalid_utf8``: ``refuse`` invalid UTF-8,
-    or ``replace`` each invalid sequence by U+FFFD. ``text_field``: the field of JSON Lines and parquet files with the text,
-    by default ``text``. ``lossy``: accept a tokenizer file that does not reproduce the text exactly.
-    ``skip_unreadable``: leave out files that are not text, or damaged. Without it, the error names all of them, also those among
-    ``others``, which the caller reads later.
-    ``dask``: the address of a Dask scheduler whose workers encode the text; the dataset is the same.
+    ``tokenizer``: ``bpe:N``, ``bytes`` or the path of a ``tokenizer.json``; only a label if that file's content is given as
+    ``tokenizer_data``. ``generation``: generation settings of the release with that tokenizer. ``split``: share of held-out text.
+    ``context``: tokens per sequence; shorter text is refused. ``invalid_utf8``: ``refuse``, or ``replace`` by U+FFFD. ``text_field``: the
+    text field of JSON Lines and parquet files, by default ``text``. ``lossy``: accept a tokenizer that changes the text.
+    ``skip_unreadable``: leave out damaged and non-text files; otherwise the error names all of them, also among ``others``, which the
+    caller reads later. ``dask``: the address of a Dask scheduler whose workers encode the text, with the same result.
 
     Raises :class:`InvalidData` with the file's name and the reason, and :class:`UsageError` for invalid options.
     """
@@ -187,7 +183,7 @@ def _stoppable(sample: Iterable[str], tell: Progress) -> Iterator[str]:
 
 
 def check_options(tokenizer: str, invalid_utf8: str) -> None:
-    """Raises the errors of :func:`prepare_text` about these options, without any text."""
+    """Validate these options of :func:`prepare_text` without reading any text."""
     _check_treatment(invalid_utf8)
     if not _trained_size(tokenizer):
         _given(tokenizer)
@@ -199,7 +195,7 @@ def _check_treatment(invalid_utf8: str) -> None:
 
 
 def _trained_size(kind: str) -> int:
-    """The size of the vocabulary of a tokenizer that is trained on the text; 0 for other ones."""
+    """Returns N for the tokenizer ``bpe:N``, which is trained on the text; 0 for other tokenizers."""
     if not kind.startswith("bpe:"):
         return 0
     size = kind.removeprefix("bpe:")
@@ -251,17 +247,14 @@ def _write(
     sides: tuple[TokenFile, TokenFile],
     tell: Progress,
 ) -> int:
-    """Write the tokens of each document to its side, after the tokenizer's BOS, and with ``separator`` between documents.
-
-    Returns the number of parts that the tokenizer changed.
-    """
+    """Write each document's tokens to its split, with BOS and ``separator``. Returns the number of spans that the tokenizer changed."""
     if separator is None and found.documents > 1:
         raise Unsuitable(
             "has no token for the end of a text, nor one for the byte 0xFF, to put between documents: use another one"
         )
     between, prefix = np.array([separator or 0], dtype=encoder.dtype), np.array(encoder.prefix, dtype=encoder.dtype)
     coming: deque[int] = deque()
-    """The sides of the next documents."""
+    """Splits (0 = train, 1 = validation) of the documents that were read but not yet written."""
 
     def noted(pieces: Iterable[Chunk]) -> Iterator[Chunk]:
         begins = True

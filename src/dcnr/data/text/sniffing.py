@@ -1,4 +1,4 @@
-"""Recognizes by its beginning what a file contains: another kind of file, UTF-16 without a mark, JSON, or a table."""
+"""Sniffs the content of a file from its first bytes: a non-text format, UTF-16 without a byte order mark, JSON, or a table."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import unicodedata
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 
 RECOGNIZED_BYTES = 4096
-"""The encoding is recognized in this much of a file."""
+"""Bytes at the start of a file from which its encoding is guessed."""
 CHARACTERS_LEAST = 4
-"""Fewer characters can be text in several encodings."""
+"""Minimum number of characters for guessing an encoding: fewer can be valid text in several."""
 LINES_SEEN = 50
 _OTHER_KINDS = {
     b"PK\x03\x04": "a zip archive, as are docx, xlsx, odt and epub files: unpack it, or export its text",
@@ -23,17 +23,16 @@ _OTHER_KINDS = {
     b"PAR1": "a parquet file: give it the extension .parquet",
     POINTER: POINTED,
 }
-"""Beginnings of files that are not text, with what to do."""
+"""Magic numbers of non-text files, each with a description and advice."""
 _CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
 _UNMARKED = {"utf-16-le": "UTF-16", "utf-16-be": "UTF-16", "utf-32-le": "UTF-32", "utf-32-be": "UTF-32"}
 _COMMON = (("gb2312", 0xD7), ("big5", 0xC6), ("shift_jis", 0x97), ("euc_kr", 0xFF))
-"""Older encodings of East Asian text, with the highest first byte of their common characters. Nearly all characters of a
-text are common, but only a third of those that other bytes happen to give."""
+"""Legacy CJK encodings, with the highest lead byte of their common characters: nearly all of real text, a third of misdecoded bytes."""
 _ARRAY = re.compile(r"\s*\[\s*\{")
 _LINES = re.compile(r"\s*\{.*\}[^\S\n]*\n\s*\{.*\}")
 _OBJECT = re.compile(r'\s*\{\s*"[^"\n]*"\s*:\s*\[\s*\{')
 _TABLE = re.compile(r'\s*\{\s*"[^"\n]*"\s*:\s*\{\s*"0"\s*:')
-"""What pandas writes by default: the values of each column by the numbers of their rows."""
+"""Matches the default JSON of pandas: the values of each column by row number."""
 _PAGE = re.compile(r"\s*(<\?xml[^>]*>\s*)?(<!--.*?-->\s*)*+<(!doctype\s+html|html)\b", re.IGNORECASE | re.DOTALL)
 _SEPARATORS = {"\t": "tabs", ";": "semicolons", ",": "commas", "|": "vertical bars", None: "spaces"}
 
@@ -44,7 +43,7 @@ def has_control(data: bytes) -> bool:
 
 
 def other_kind(data: bytes) -> str:
-    """What a file is whose beginning could pass as text, with what to do; '' if it is text."""
+    """Returns a description and advice if ``data`` begins a known non-text format; otherwise ''."""
     if data[257:262] == b"ustar":
         return "a tar archive: unpack it and add the folder"
     return next((told for begin, told in _OTHER_KINDS.items() if data.startswith(begin)), "")
@@ -83,7 +82,7 @@ def _is_common(character: str) -> bool:
 
 
 def structure(text: str) -> tuple[str, str]:
-    """What the beginning of a text file looks like if it is more than text, and how to add it as that; else two ''."""
+    """Returns the structured format that a text resembles (JSON, HTML, a table) and advice on adding it; ``("", "")`` for plain text."""
     if _ARRAY.match(text):
         return "an array of records", "give the file the extension .jsonl"
     if _LINES.match(text):
@@ -103,7 +102,7 @@ def structure(text: str) -> tuple[str, str]:
 
 
 def _separator(text: str) -> str:
-    """What separates the columns if each line has the same number of them, and one has only numbers below its name."""
+    """Returns the name of the column separator if a text looks like a table (equal field counts, a numeric column); otherwise ''."""
     # The last line may be incomplete.
     lines = [line for line in text.splitlines()[: LINES_SEEN + 1] if line.strip()]
     if len(lines) < 4:

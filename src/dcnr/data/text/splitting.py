@@ -1,7 +1,7 @@
-"""The first reading of a corpus: its size and hash, the sample that trains a tokenizer, and which documents validate.
+"""First pass over a corpus: its size and hash, the sample that trains a tokenizer, and the train/validation split.
 
-A document's side follows from its hash, so equal documents are on the same side. Of a document that is longer than one
-piece, the first piece counts. If all documents are too large for the wanted share, the end of one validates.
+A document's split follows from the hash of its first chunk, so equal documents are in the same split. If all documents are too large for
+the requested share, the tail of one is held out.
 """
 
 from __future__ import annotations
@@ -18,35 +18,35 @@ from numpy.typing import NDArray
 from dcnr.data.text.documents import Chunk
 
 DRAWS = 10_000
-"""Documents are divided by this many values of their hashes."""
+"""Number of hash buckets ("draws") into which documents fall. A bucket belongs to one split as a whole."""
 VALIDATION_BYTES_MIN = 512
-"""Small corpora hold out at least this much text, enough for a short row, unless it is more than a quarter of all."""
+"""Minimum size of the validation split, enough for a short sequence, unless that is more than a quarter of the corpus."""
 CUT_BYTES_MIN = 100
-"""No shorter end of a document is held out."""
+"""Minimum size of a document's tail that is held out."""
 CUT_CHARACTERS_LATER = 200
-"""A document is cut at most this much later than at the exact share."""
+"""Characters after the exact cut position in which a line or word boundary is searched for."""
 _LINE, _WORD = re.compile(r"\n"), re.compile(r"\S(?=\s)")
 SHOWN_CHARACTERS = 200
 
 
 def draw_of(piece: bytes) -> tuple[int, int]:
-    """The value that chooses a document's side, and an independent one that chooses pieces for the sample."""
+    """Returns the hash bucket of a chunk, which decides the split, and an independent rank for sampling."""
     number = int.from_bytes(hashlib.blake2b(piece, digest_size=8).digest(), "big")
     return number % DRAWS, number // DRAWS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HoldOut:
-    """Which text is validation data."""
+    """The part of a corpus that is held out for validation."""
 
     held: NDArray[np.bool_]
-    """Shape [DRAWS]: whether documents with each draw are."""
+    """Per hash bucket, whether its documents are held out. Shape [DRAWS]."""
     cut: int = -1
-    """The end of documents with this draw is, after about ``kept`` bytes; -1 = none is cut."""
+    """Hash bucket whose documents are cut after about ``kept`` bytes, with the tail held out; -1 = none."""
     kept: int = 0
 
     def apply(self, pieces: Iterable[Chunk]) -> Iterator[tuple[Chunk, int]]:
-        """The pieces of a corpus with their sides (1 = validation). What is cut becomes two documents."""
+        """Yields each chunk with its split (0 = train, 1 = validation). A document that is cut becomes two."""
         draw, passed = -1, 0
         for text, last in pieces:
             data = text.encode()
@@ -68,7 +68,7 @@ class HoldOut:
 
 
 def _place(text: str, wanted: int) -> int:
-    """Where to cut: at the next line or word, if there is one."""
+    """Returns the cut position: the next line or word boundary from ``wanted`` on, if one is near."""
     for border in (_LINE, _WORD):
         found = border.search(text, wanted, wanted + CUT_CHARACTERS_LATER)
         if found is not None and found.end() < len(text):
@@ -80,22 +80,19 @@ def _place(text: str, wanted: int) -> int:
 class CorpusScan:
     documents: int
     text_bytes: int
-    """As UTF-8, without the line ends between documents."""
+    """Size of all documents in UTF-8, without separators."""
     sha256: str
-    """Of the documents, joined by single newlines."""
+    """Hash of all documents, joined by single newlines."""
     sizes: NDArray[np.int64]
-    """Shape [DRAWS]: bytes of the documents with each draw."""
+    """Bytes of the documents in each hash bucket. Shape [DRAWS]."""
     counts: NDArray[np.int64]
-    """Shape [DRAWS]: their number."""
+    """Number of documents in each hash bucket. Shape [DRAWS]."""
     sample: list[str]
-    """Pieces of all documents alike, in an order that does not depend on their places."""
+    """Uniform sample of chunks for training the tokenizer, in an order that is independent of their position in the corpus."""
     beginning: str
 
     def divide(self, split: float) -> HoldOut:
-        """Hold out whole documents with about ``split`` of all bytes, or the end of the largest one.
-
-        If there are documents with different draws, each side gets some text.
-        """
+        """Hold out whole documents with about ``split`` of all bytes, or the largest one's tail. With two buckets, no split is empty."""
         chosen = np.zeros(DRAWS, dtype=np.bool_)
         found = np.flatnonzero(self.sizes)
         if split == 0.0 or self.documents < 2:
@@ -126,7 +123,7 @@ class CorpusScan:
 
 
 def survey(pieces: Iterable[Chunk], sample_bytes: int, passed: Callable[[], None]) -> CorpusScan:
-    """Read a corpus once. The sample has at least ``sample_bytes``, if the corpus has. ``passed`` is called now and then."""
+    """Scan a corpus once, sampling at least ``sample_bytes`` if it has that many. ``passed`` is called periodically, for progress."""
     digest = hashlib.sha256()
     sizes, counts = np.zeros(DRAWS, dtype=np.int64), np.zeros(DRAWS, dtype=np.int64)
     documents = text_bytes = sampled = 0

@@ -20,7 +20,7 @@ SHARD_TOKENS = 4_000_000
 
 
 class TokenFile:
-    """Tokens in a temporary file without a name, which the system deletes when it is closed, however the process ends."""
+    """Tokens in an anonymous temporary file, which the system deletes however the process ends."""
 
     def __init__(self, column: Column) -> None:
         self.count = 0
@@ -48,7 +48,7 @@ class TokenFile:
 
 
 class StoredObjects(Mapping[str, bytes]):
-    """Objects of a dataset by key. Shards are read from their files when they are asked for."""
+    """Store objects of a text dataset by key. Shards are read lazily from their token files."""
 
     def __init__(self) -> None:
         self._known: dict[str, bytes | tuple[TokenFile, int, int]] = {}
@@ -57,7 +57,7 @@ class StoredObjects(Mapping[str, bytes]):
         self._known[key] = data
 
     def add_shards(self, file: TokenFile, first: int, last: int) -> tuple[Shard, ...]:
-        """Divide the tokens from ``first`` to before ``last`` into shards."""
+        """Split the tokens ``[first, last)`` of a file into shards, and register these."""
         shards: list[Shard] = []
         for start in range(first, last, SHARD_TOKENS):
             count = min(SHARD_TOKENS, last - start)

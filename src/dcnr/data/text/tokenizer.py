@@ -29,15 +29,12 @@ TRAINING_PIECE_CHARACTERS = 1 << 16
 WORD_CHARACTERS_MOST = 4096
 """Longer runs without spaces are split for the tokenizer's training, but not for encoding."""
 TRAINING_DISTINCT_CHARACTERS = 2_000_000
-"""Training ends its reading after different words of this total length, because it needs up to 140 bytes of memory for each
-of their characters."""
+"""BPE training stops reading once its distinct words have this total length, because each character takes up to 140 bytes of memory."""
 ALONE_CHARACTERS = 2048
-"""Longer texts are encoded one by one. The library divides a batch among its own threads, which compete with the callers'
-(measured: a third more time)."""
+"""Longer texts are encoded unbatched: the library spreads a batch over its own threads, which compete with ours (a third more time)."""
 BYTE_TOKENS = 256
 LONG_PROMPT_CHARACTERS = 1 << 16
-"""Longer prompts are encoded one after another, because each character takes 100 bytes of memory meanwhile. Shorter ones never wait
-for them."""
+"""Longer prompts are encoded serially, because encoding takes 100 bytes of memory per character. Shorter ones never wait for them."""
 _LONG_PROMPTS = ThreadPoolExecutor(1, thread_name_prefix="long prompts")
 _BREAK = "\ufdd0"
 """A noncharacter that keeps a name from matching its special token, and that the prompt tokenizer then removes."""
@@ -51,7 +48,7 @@ class Unsuitable(InvalidData):
 
 
 Tokens = NDArray[np.unsignedinteger[Any]]
-"""Shape [tokens]."""
+"""Token ids, shape [tokens]."""
 
 
 def _byte_alphabet() -> dict[str, int]:
@@ -64,26 +61,26 @@ def _byte_alphabet() -> dict[str, int]:
 
 
 class Tokenizer:
-    """Create one with :func:`load_tokenizer`, :func:`train_tokenizer` or :func:`byte_tokenizer`."""
+    """Wraps a ``tokenizers.Tokenizer``. Create one with :func:`load_tokenizer`, :func:`train_tokenizer` or :func:`byte_tokenizer`."""
 
     def __init__(self, inner: tokenizers.Tokenizer, exact: bool = False) -> None:
-        """``exact``: it is known to reproduce every text, so that this need not be checked."""
+        """``exact``: the tokenizer is known to be lossless, so round trips need not be checked."""
         inner.encode_special_tokens = True
         inner.no_truncation()
         inner.no_padding()
         document = json.loads(inner.to_str())
         self.exact = exact
         self.normalizer = _names(document["normalizer"])
-        """Types of the steps that change text before it is encoded, separated by commas; '' = none."""
+        """Comma-separated types of the normalizer's steps, for messages; '' = none."""
         self._inner = inner
         inside = _without_prefix(document)
         self._inside = inner if inside == document else _from_document(inside)
-        """Encodes a part of a document that is not its beginning, where some tokenizers insert a space."""
+        """Tokenizer for text in the middle of a document: without the space that some tokenizers put before a text."""
         added = inner.get_added_tokens_decoder()
         self.added: Mapping[int, str] = {number: token.content for number, token in added.items()}
         """Tokens that are matched before the text is split into words, with their names."""
         self.special: Mapping[int, str] = {number: token.content for number, token in added.items() if token.special}
-        """The added tokens that are no text."""
+        """Names of the special tokens by id: the added tokens that are not text."""
         decoding = {step["type"] for step in steps(document["decoder"])}
         self._byte_fallback = "ByteFallback" in decoding
         # SentencePiece writes spaces as U+2581 also in added tokens.
@@ -92,11 +89,11 @@ class Tokenizer:
         self._bytes, self._drops_space = _table(words, document["decoder"], inner.decoder)
         self._bytes |= {number: name.encode() for number, name in literal.items()}
         self.longest = max(map(len, self._bytes.values()))
-        """Bytes of the longest token."""
+        """Length of the longest token, in bytes."""
         self.vocab = max(self._bytes) + 1
-        """Size of the vocabulary: all tokens are smaller."""
+        """Vocabulary size: the highest token id plus one."""
         self.is_bytes = self._bytes == {number: bytes([number]) for number in range(BYTE_TOKENS)}
-        """Whether every token is the byte with its number."""
+        """Whether this is the byte tokenizer, whose token ids are byte values."""
         self.separator = default_separator(document)
         """The token between documents, unless a release names one. ``None`` if the vocabulary has none that could not also be text."""
         marked = inner.post_process(tokenizers.Encoding(), add_special_tokens=True)
@@ -115,14 +112,13 @@ class Tokenizer:
         return ids
 
     def encode_prompt(self, text: str, *, begins: bool) -> list[int]:
-        """Encode a text in which the names of special tokens mean these tokens, as in what a chat template makes. ``begins``: with the tokens
-        that the tokenizer itself puts before a text."""
+        """Encode a prompt, in which the names of special tokens mean these tokens. ``begins``: add the tokenizer's prefix, such as BOS."""
         # Unlike ``encode``, this call releases the GIL.
         ids: list[int] = self._prompts.encode_batch_fast([text], add_special_tokens=begins)[0].ids
         return ids
 
     async def tokenize(self, text: str, *, begins: bool) -> tuple[int, ...]:
-        """:meth:`encode_prompt` in a thread."""
+        """Run :meth:`encode_prompt` in a worker thread."""
         executor = _LONG_PROMPTS if len(text) > LONG_PROMPT_CHARACTERS else None
         encode = partial(self.encode_prompt, text, begins=begins)
         return tuple(await asyncio.get_running_loop().run_in_executor(executor, encode))
@@ -164,7 +160,7 @@ class Tokenizer:
         return found
 
     def may_cut(self, before: str, after: str) -> bool:
-        """Whether text can be cut here without a change of its tokens."""
+        """Whether ``before`` and ``after`` give the same tokens when encoded separately as when joined."""
         if self.is_bytes:
             return True
         whole, one, other = self.encode_parts([(before + after, False), (before, False), (after, False)])
@@ -188,7 +184,7 @@ class Tokenizer:
         return data.removeprefix(b" ") if begins and self._drops_space else data
 
     def stream(self, begins: bool = False) -> StreamDecoder:
-        """``begins``: as in :meth:`raw`."""
+        """Create an incremental detokenizer. ``begins``: the tokens begin a document."""
         return StreamDecoder(self, begins)
 
     def to_json(self) -> bytes:
@@ -196,7 +192,7 @@ class Tokenizer:
 
 
 class StreamDecoder:
-    """Decodes token by token and returns each character as soon as its last byte has arrived."""
+    """Incremental detokenizer: returns each character as soon as its last byte has arrived."""
 
     def __init__(self, tokenizer: Tokenizer, begins: bool) -> None:
         self._tokenizer = tokenizer
@@ -207,14 +203,14 @@ class StreamDecoder:
         )
 
     def push(self, token: int) -> str:
-        """Add a token. A network may have more tokens than the tokenizer; unknown ones become U+FFFD."""
+        """Add a token and return the new text. A model may have more tokens than the tokenizer; unknown ones become U+FFFD."""
         data = self._tokenizer._bytes.get(token, b"\xff")
         if self._drops_space:
             data, self._drops_space = data.removeprefix(b" "), False
         return self._decoder.decode(data).translate(_INVALID_BYTES)
 
     def finish(self) -> str:
-        """The rest of an incomplete character."""
+        """Flush the bytes of an incomplete last character, as U+FFFD."""
         return self._decoder.decode(b"", final=True).translate(_INVALID_BYTES)
 
 
@@ -248,7 +244,7 @@ def _names(step: dict[str, Any] | None) -> str:
 
 
 def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
-    """The same tokenizer, without the space that it inserts at the beginning of a text."""
+    """Returns a copy of a ``tokenizer.json`` that inserts no space at the beginning of a text."""
     changed: dict[str, Any] = json.loads(json.dumps(document))
     if any(step["type"] == "Prepend" for step in steps(changed["normalizer"])):
         rest = [step for step in steps(changed["normalizer"]) if step["type"] != "Prepend"]

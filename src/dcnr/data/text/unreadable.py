@@ -1,4 +1,4 @@
-"""Files that cannot be read as text: a user learns of all of them at once, and may leave them out."""
+"""Finds all files that cannot be read as text, so that the user sees them in one error or can skip them."""
 
 from __future__ import annotations
 
@@ -10,17 +10,14 @@ from dcnr.data.text.documents import Corpus, Unreadable
 from dcnr.errors import InvalidData
 
 SHOWN = 10
-"""So many files are named."""
+"""Maximum number of files named in a message."""
 
 Passed = Callable[[int], None]
-"""Called now and then with the bytes that have been read."""
+"""Progress callback, called periodically with the bytes read so far."""
 
 
 def readable(corpus: Corpus, passed: Passed) -> tuple[Corpus, str]:
-    """The corpus without the files that cannot be read, and a text that names these; '' if there are none.
-
-    Raises :class:`InvalidData` if no file remains.
-    """
+    """Returns the corpus without its unreadable files, and their names ('' = none). Raises :class:`InvalidData` if no file remains."""
     found = _search(corpus, corpus.files, passed)
     if not found:
         return corpus, ""
@@ -33,21 +30,20 @@ def readable(corpus: Corpus, passed: Passed) -> tuple[Corpus, str]:
 
 
 def all_unreadable(first: Unreadable, corpus: Corpus, others: Sequence[Path], passed: Passed) -> InvalidData:
-    """The error for a corpus whose reading has ended with ``first``. It also names the files after that one, and those of
-    ``others``, that cannot be read."""
+    """Builds one error for ``first``, which ended the pass, and for all later files of the corpus and ``others`` that are unreadable."""
     files = [*corpus.files, *others]
     following = files[files.index(first.path) + 1 :]
     return _refusal([first, *_search(corpus, following, passed)], len(files))
 
 
 def _search(corpus: Corpus, files: Sequence[Path], passed: Passed) -> list[Unreadable]:
-    """Where invalid text is replaced, only the files of which little would remain, and those that are no text."""
+    """Returns the errors of unreadable files. With ``invalid_utf8="replace"``, only of non-text files and of mostly invalid ones."""
     found = replace(corpus, invalid_utf8="refuse").unreadable(files, passed)
     return [error for error in found if corpus.invalid_utf8 == "refuse" or not error.option]
 
 
 def _refusal(found: Sequence[Unreadable], files: int) -> InvalidData:
-    """``files``: the number of all files, also those that can be read."""
+    """Merges the errors of unreadable files into one. ``files``: the number of all files, readable ones included."""
     skip = "--skip-unreadable leaves out what cannot be read" if len(found) < files else ""
     if len(found) == 1:
         return InvalidData(". ".join(filter(None, (str(found[0]), skip))))

@@ -1,4 +1,4 @@
-"""Where text is encoded: in threads of this process, or by the workers of a Dask cluster."""
+"""Executors for tokenization: a thread pool in this process, or a Dask cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dcnr.errors import DCNRError, Unavailable, Unreachable, UsageError
 THREADS_MOST = 64
 CONNECT_S = 10.0
 RETRIES = 3
-"""How often a batch is given to another worker, besides Dask's own repetitions for lost ones."""
+"""Retries of a failed batch on another worker, besides Dask's own retries for lost workers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,15 +25,14 @@ class Workers:
     executor: Executor
     threads: int
     tokenizer: Any
-    """What a task receives as its tokenizer."""
+    """The tokenizer argument for tasks: the tokenizer itself, or a Dask future of it."""
 
 
 @contextmanager
 def workers(tokenizer: Tokenizer, scheduler: str) -> Iterator[Workers]:
-    """``scheduler``: the address of a Dask scheduler; '' = threads of this process.
+    """Yields an executor for tokenization: the Dask cluster at the address ``scheduler``, or local threads for ''.
 
-    Raises :class:`UsageError` if Dask is missing, :class:`Unreachable` if the scheduler does not answer, and
-    :class:`Unavailable` if its workers cannot be used.
+    Raises :class:`UsageError` without Dask, :class:`Unreachable` for a silent scheduler, :class:`Unavailable` for unusable workers.
     """
     if not scheduler:
         threads = min(os.cpu_count() or 1, THREADS_MOST)
