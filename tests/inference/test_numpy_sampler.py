@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.inference.numpy_sampler import draw
 from dcnr.machine import Handle, TensorRef
-from dcnr.orchestrator.inference.serving import Sample
+from dcnr.orchestrator.inference.uncached_generation import Sample
 
 LOGITS = np.zeros(1000)
 

@@ -20,7 +20,9 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import Draws
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.serving import ATTEMPTS, Read, Serving
+from dcnr.orchestrator.inference.forward import Read
+from dcnr.orchestrator.inference.request_queue import ATTEMPTS
+from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.session.owner import Owner

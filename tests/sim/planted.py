@@ -32,10 +32,10 @@ ORCHESTRATOR, SESSIONS, PACE = (
     "dcnr.orchestrator.ownership.sessions",
     "dcnr.orchestrator.steps.save_interval",
 )
-CLIENTS, HOSTING, SERVING = (
+CLIENTS, HOSTING, EVALUATION = (
     "dcnr.orchestrator.requests.clients",
     "dcnr.orchestrator.steps.hosting",
-    "dcnr.orchestrator.inference.serving",
+    "dcnr.orchestrator.inference.evaluation",
 )
 
 # Not here: to lose patience with an owner too early breaks nothing (tests/orchestrator/test_leases.py counts its lease), and
@@ -330,9 +330,9 @@ PLANTED = (
     ),
     _bug(
         "the accuracy of an evaluation leaves out the first microbatch",
-        SERVING,
-        "evaluation.correct.get((step, index), ()) for step in range(1, held.step + 1)",
-        "evaluation.correct.get((step, index), ()) for step in range(2, held.step + 1)",
+        EVALUATION,
+        "for column in zip(*counts, strict=True)",
+        "for column in zip(*counts[1:], strict=True)",
         "ClientView",
     ),
     _bug(
@@ -412,9 +412,9 @@ PLANTED = (
     ),
     _bug(
         "an evaluation opens microbatches far from its oldest one, whose frames are forgotten",
-        SERVING,
-        "and held.step - held.closed < held.window",
-        "and len(held.waiting) < held.window",
+        EVALUATION,
+        "while self.newest_step - self.done_step < self.window:",
+        "while len(self.waiting) < self.window:",
         "LiveAndCalm",
         occasion=o.rows_come_late,
     ),

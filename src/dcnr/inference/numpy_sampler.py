@@ -8,13 +8,14 @@ from typing import Any
 import numpy as np
 
 from dcnr.errors import ComputeError
-from dcnr.orchestrator.inference.serving import Read, Sample
+from dcnr.orchestrator.inference.forward import Read
+from dcnr.orchestrator.inference.uncached_generation import Sample
 from dcnr.runtime.ports import TensorTable
 from dcnr.runtime.tensors import as_array
 
 
 class SamplingExecutor:
-    """Implements :class:`~dcnr.runtime.ports.Executor` for the tasks of :mod:`dcnr.orchestrator.inference.serving`."""
+    """Implements :class:`~dcnr.runtime.ports.Executor` for the tasks of :mod:`dcnr.orchestrator.inference`."""
 
     def __init__(self, table: TensorTable) -> None:
         self._table = table

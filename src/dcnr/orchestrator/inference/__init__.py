@@ -1,1 +1,5 @@
-"""Answers from a trained model: generation, forward passes and evaluation."""
+"""The orchestrator's side of inference.
+
+KV-cached replicas: ``models``, ``replicas``, ``replica_placement`` and ``splitting``. Without a KV cache: ``serving`` starts an
+``evaluation``, a ``forward`` pass or ``uncached_generation`` on a ``read_only`` placement.
+"""

@@ -1,0 +1,325 @@
+"""Read-only placements: the VNodes of a checkpoint on PNodes, for evaluation, forward passes and generation without a KV cache.
+
+They never use weights that are in training. A placement has serving tickets under a random session id and is not logged: if it is lost, its
+requests are retried on a new one.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass, field, replace
+
+from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
+from dcnr.model.graph import canonical_json
+from dcnr.model.network import Network
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.placement.problem import Placement
+from dcnr.orchestrator.session.owner import Owner
+from dcnr.protocol import messages as m
+from dcnr.session.checkpoint import CheckpointManifest
+from dcnr.session.log import Base
+
+RESULT = -1
+"""Edge number of a placement's first output; further ones count down. Microbatches wait for outputs too, because ``Done`` may arrive first."""
+
+
+@dataclass(slots=True)
+class Registry:
+    """The state that an orchestrator's read-only placements share."""
+
+    effects: Effects
+    placements: dict[SessionId, ReadOnlyPlacement] = field(default_factory=dict)
+    unreadable: set[tuple[SessionId, int]] = field(default_factory=set)
+    """(session, step) of checkpoints that a host could not read; older ones are used instead."""
+
+    def readable(self, owner: Owner) -> list[Base]:
+        """The session's committed checkpoints that no host has failed to read, oldest first."""
+        return [commit for commit in owner.state.commits if (owner.id, commit.step) not in self.unreadable]
+
+    def newest(self, owner: Owner) -> Base:
+        """The session's newest readable checkpoint, or else its initial weights."""
+        return next(reversed(self.readable(owner)), Base())
+
+
+@dataclass(kw_only=True, eq=False)
+class ReadOnlyPlacement(ABC):
+    """Places a checkpoint, sends its tickets and tracks its microbatches. Subclasses decide which microbatches to open."""
+
+    registry: Registry
+    owner: Owner
+    base: Base
+    rows: int
+    """Largest number of examples in a microbatch, for which memory is reserved."""
+    results: tuple[m.OutputRef, ...] = ()
+    """Model outputs that hosts send to the orchestrator; () = they report losses instead."""
+    top_k: int = 0
+    """The k of the top-k accuracy that hosts count with a loss; 0 = none."""
+
+    def __post_init__(self) -> None:
+        self.effects = self.registry.effects
+        self.id = SessionId(f"{SERVING}{self.effects.nonce()}")
+        self.locations: dict[VNodeId, PeerId] = {}
+        self.hosts: dict[PeerId, Incarnation] = {}
+        self.segments = 0
+        self.unticketed: set[PeerId] = set()
+        """Hosts that have not accepted their tickets yet."""
+        self.ready = self.closed = False
+        self.used_at = self.effects.now
+        self.newest_step = self.done_step = 0
+        """Each microbatch is a step of its own: the newest one that was opened, and the one up to which all are done."""
+        self.waiting: dict[int, set[int]] = {}
+        """Per open microbatch, the segments and outputs (see :data:`RESULT`) that are outstanding."""
+        self.opened: dict[int, dict[PeerId, m.OpenMicrobatch]] = {}
+        """Per open microbatch, the messages that opened it. They are resent after a reconnect."""
+
+    # --- subclasses -----------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def _open_next(self) -> None:
+        """Opens as many microbatches as the window allows."""
+
+    @abstractmethod
+    def _on_microbatch_done(self) -> None: ...
+
+    @abstractmethod
+    def _on_lost(self, reason: str) -> None:
+        """Retries or fails the work of a placement that has lost a host or cannot read its checkpoint."""
+
+    @abstractmethod
+    def _on_refused(self, reason: str) -> None:
+        """Fails the work of a placement for which there is no capacity."""
+
+    @property
+    def window(self) -> int:
+        """Number of microbatches that may be in flight."""
+        return 1
+
+    # --- placing --------------------------------------------------------------------------------------------
+
+    @property
+    def network(self) -> Network:
+        """The model: in its serving form if outputs are needed, else as in training."""
+        return self.owner.served if self.results else self.owner.network
+
+    @property
+    def _vnodes(self) -> frozenset[VNodeId]:
+        network = self.network
+        return network.upstream(result.vnode for result in self.results) if self.results else frozenset(network.vnodes)
+
+    def start(self, operator: str = "") -> None:
+        """Places the VNodes where they train, or else by a search. ``operator``: use only PNodes that this operator certifies."""
+        owner, nodes, only = self.owner, self.effects.nodes, self._vnodes
+        self.registry.placements[self.id] = self
+        spots = owner.state.placement
+
+        def still_hosted(vnode: VNodeId) -> bool:
+            node = nodes.usable(spots[vnode].peer) if vnode in spots else None
+            return node is not None and node.descriptor.incarnation == spots[vnode].incarnation
+
+        if not operator and owner.running and all(map(still_hosted, only)):
+            self._load_manifest({v: spots[v].peer for v in self.network.vnodes if v in only})
+            return
+        problem = replace(owner.placing.problem(), network=self.network, training=False, only=only, rows=self.rows)
+        if operator:
+            trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
+            problem = replace(problem, candidates=trusted)
+
+        def planned(plan: Placement | str) -> None:
+            if self.closed:
+                return
+            if isinstance(plan, str):
+                self._refuse(plan)
+            else:
+                self._load_manifest(dict(plan.spots))
+
+        self.effects.flows.start(self.effects.planned(problem), planned)
+
+    @property
+    def _manifest(self) -> CheckpointManifest | None:
+        """The checkpoint's manifest, if it has been read."""
+        commits, sha256 = self.owner.commits, self.base.manifest
+        return commits.initial if sha256 is None else commits.manifests.get(sha256)
+
+    @property
+    def _from_seed(self) -> bool:
+        """Whether hosts initialize the weights themselves, so that there is no manifest."""
+        return self.base.manifest is None and self.owner.record.init is None
+
+    def _load_manifest(self, locations: dict[VNodeId, PeerId]) -> None:
+        """Reads the checkpoint's manifest if necessary, then sends the tickets."""
+
+        def loaded(_: None) -> None:
+            if self.closed:
+                return
+            if self._manifest is None:
+                self.lose(f"the checkpoint of step {self.base.step} cannot be read")
+            else:
+                self._send_tickets(locations)
+
+        if self._from_seed or self._manifest is not None:
+            self._send_tickets(locations)
+        else:
+            self.effects.flows.start(self.owner.commits.load(), loaded)
+
+    def _send_tickets(self, locations: dict[VNodeId, PeerId]) -> None:
+        peers = sorted(set(locations.values()))
+        if any(self.effects.nodes.usable(peer) is None for peer in peers):
+            self.lose("a PNode left while its tickets were being made")
+            return
+        self.locations = locations
+        self.hosts = {peer: self.effects.nodes[peer].descriptor.incarnation for peer in peers}
+        self.segments = len(self.network.segments({v: str(p) for v, p in locations.items()}, self._vnodes))
+        self.unticketed = set(peers)
+        for peer in peers:
+            self.effects.send(peer, self._tickets(peer))
+
+    def _tickets(self, peer: PeerId) -> m.Tickets:
+        owner, manifest = self.owner, self._manifest
+        token = self.effects.token(f"objects/{owner.id}/read")
+        if manifest is None:
+            infos = self.network.vnodes.values()
+            initial = [info.node.id for info in infos if info.parameters and self.locations.get(info.node.id) == peer]
+            states = tuple(m.StateRef(vnode=v, sha256=Sha256(""), size_bytes=0, token="") for v in initial)
+        else:
+            states = tuple(
+                m.StateRef(vnode=v, sha256=s.sha256, size_bytes=s.size_bytes, token=token)
+                for v, s in manifest.states.items()
+                if self.locations.get(v) == peer
+            )
+        return m.Tickets(
+            session=self.id,
+            epoch=Epoch(0),
+            owner=self.effects.author.peer,
+            instance=Instance(0),
+            network=owner.network.id,
+            definition=canonical_json(owner.written.definition),
+            record=owner.record.to_bytes(),
+            placement=tuple(m.Location(vnode=v, peer=p) for v, p in self.locations.items()),
+            neighbours=tuple(self.effects.nodes.neighbour(p) for p in sorted(self.hosts)),
+            window=self.window,
+            base_step=self.base.step,
+            states=states,
+            serving=True,
+            trained=owner.id,
+            results=self.results,
+            rows=self.rows,
+            time_to_live_s=self.effects.limits.serving_ttl_s,
+            top_k=self.top_k,
+            model_name=self.effects.model_name(owner.record),
+        )
+
+    def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
+        if peer not in self.unticketed:
+            return
+        if not answer.accepted:
+            self._refuse(f"{peer} cannot host it: {answer.reason}")
+            return
+        self.unticketed.discard(peer)
+        if not self.unticketed:
+            self.ready = True
+            self.advance()
+
+    # --- failures -------------------------------------------------------------------------------------------
+
+    def host_reconnected(self, peer: PeerId) -> None:
+        """Resends the messages that the host's previous link may have lost."""
+        if self.effects.nodes[peer].descriptor.incarnation != self.hosts[peer]:
+            self.lose(f"PNode {peer} was restarted")
+            return
+        if peer in self.unticketed and (self._manifest is not None or self._from_seed):
+            self.effects.send(peer, self._tickets(peer))
+        for messages in self.opened.values():
+            if peer in messages:
+                self.effects.send(peer, messages[peer])
+
+    def lose(self, reason: str) -> None:
+        self.close()
+        self._on_lost(reason)
+
+    def _refuse(self, reason: str) -> None:
+        self.close()
+        self._on_refused(reason)
+
+    def close(self) -> None:
+        self.closed = True
+        self.registry.placements.pop(self.id, None)
+        for peer in sorted(self.hosts):
+            if self.effects.nodes.usable(peer) is not None:
+                self.effects.send(peer, m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(1)))
+
+    # --- microbatches ---------------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        self.used_at = self.effects.now
+        if self.ready and not self.closed:
+            self._open_next()
+
+    def _open(
+        self,
+        *,
+        rows: tuple[int, ...] = (),
+        targets: tuple[m.CostTargets, ...] = (),
+        tensors: tuple[m.InlineTensor, ...] = (),
+    ) -> None:
+        """Opens a microbatch of the given ``tensors``, or else of the validation examples with the indexes ``rows``."""
+        record, definition = self.owner.record, self.network.definition
+        self.newest_step += 1
+        columns: dict[PeerId, dict[str, None]] = {}
+        for entry in definition.inputs:
+            if entry.node_id in self.locations:
+                columns.setdefault(self.locations[entry.node_id], {})[entry.name if tensors else entry.column] = None
+        for cost in definition.costs:
+            if cost.node_id in self.locations:
+                columns.setdefault(self.locations[cost.node_id], {})[cost.target] = None
+
+        def examples(names: tuple[str, ...]) -> m.RowsRef:
+            dataset, token = record.dataset, self.effects.token(f"rows/{record.dataset}")
+            return m.RowsRef(
+                dataset=dataset, split="validation", context=record.context, rows=rows, columns=names, token=token
+            )
+
+        messages = self.opened[self.newest_step] = {
+            peer: m.OpenMicrobatch(
+                session=self.id,
+                epoch=Epoch(0),
+                instance=Instance(0),
+                step=self.newest_step,
+                microbatch=0,
+                rows=() if tensors else (examples(tuple(names)),),
+                valid_targets=targets,
+                inline=tuple(tensor for tensor in tensors if tensor.column in names),
+                done_step=self.done_step,
+                accepted_silently=True,
+            )
+            for peer, names in columns.items()
+        }
+        self.waiting[self.newest_step] = {*range(self.segments), *(RESULT - n for n in range(len(self.results)))}
+        for peer, message in messages.items():
+            self.effects.send(peer, message)
+
+    def report(self, peer: PeerId, message: m.Message) -> None:
+        """Handles a host's report about a microbatch."""
+        match message:
+            case m.Done(step=step, segment=segment) if segment >= 0:
+                self._done(step, segment)
+            case m.TaskFailed(cause=cause, reason=reason):
+                if cause == "state":
+                    self.registry.unreadable.add((self.owner.id, self.base.step))
+                    data = {"step": self.base.step, "peer": peer, "reason": reason}
+                    self.effects.emit("checkpoint_unreadable", self.owner.id, data)
+                self.lose(reason)
+            case m.TaskAnswer(accepted=False, reason=reason):
+                # The host had a ticket before anything was opened, so it must have dropped it.
+                self.lose(f"{peer}: {reason}")
+
+    def _done(self, step: int, segment_or_output: int) -> None:
+        """Records that a segment of a microbatch has finished, or that an output has arrived."""
+        waiting = self.waiting.get(step, set())
+        if segment_or_output not in waiting:
+            return
+        waiting.discard(segment_or_output)
+        if not waiting:
+            del self.waiting[step], self.opened[step]
+            while self.done_step < self.newest_step and self.done_step + 1 not in self.waiting:
+                self.done_step += 1
+            self._on_microbatch_done()
