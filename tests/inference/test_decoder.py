@@ -104,7 +104,7 @@ def test_logits_are_those_of_training(name):
     torch.testing.assert_close(torch.cat(found), expected, rtol=2e-4, atol=2e-4)
     half = Decoder(network, weights, precision="fp16")
     assert half.position_bytes == serving_bytes(network, "fp16")[1]
-    (logits,) = half.step(_rows(text, 0, CONTEXT), wanted=[CONTEXT - 1, 3])
+    (logits,) = half.step(_rows(text, 0, CONTEXT), logits_rows=[CONTEXT - 1, 3])
     torch.testing.assert_close(logits, expected[[-1, 3]], rtol=2e-2, atol=2e-2)
 
 
@@ -174,10 +174,10 @@ def test_a_slot_continues_with_the_beginning_of_another():
 def test_parts_of_a_model_compute_what_the_whole_does():
     network, weights, text, _ = _model("llama")
     whole = Decoder(network, weights)
-    expected = whole.step(_rows(text, 0, 20), wanted=[19])[0]
+    expected = whole.step(_rows(text, 0, 20), logits_rows=[19])[0]
     order = [vnode for vnode in network.order if network.vnodes[vnode].node.type != "cost"]
     cut = order.index(VNodeId("broadcast_2")) if "broadcast_2" in order else len(order) // 2
     first, last = (Decoder(network, weights, vnodes=part) for part in (order[:cut], order[cut:]))
     assert first.leaving == last.entering
     middle = first.step(_rows(text, 0, 20))
-    assert torch.equal(last.step(_rows(text, 0, 20), wanted=[19], entering=middle)[0], expected)
+    assert torch.equal(last.step(_rows(text, 0, 20), logits_rows=[19], entering=middle)[0], expected)

@@ -7,8 +7,8 @@ import torch
 
 from dcnr.config import LIMITS
 from dcnr.inference.decoder import Decoder
-from dcnr.inference.engine import Engine, compute
-from dcnr.inference.logits import choose
+from dcnr.inference.engine import Engine
+from dcnr.inference.model_runner import ModelRunner
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt
@@ -26,19 +26,21 @@ def engine(max_num_seqs=4):
     for slot in range(8):
         DECODER.free(slot)
     limits = replace(LIMITS, max_num_seqs=max_num_seqs)
-    return Engine(slots=range(8), positions=40 * 64, context=200, limits=limits)
+    return Engine(slots=range(8), kv_tokens=40 * 64, context=200, limits=limits)
+
+
+def runner(decoder=DECODER):
+    return ModelRunner(decoder=decoder, kv_tokens=40 * 64, vocabulary=90, prompt_vocabulary=90)
 
 
 def step(engine, decoder=DECODER):
-    work = engine.begin()
-    (logits,) = compute(decoder, work)
-    return engine.finish(choose(logits, work.questions, 90))
+    return engine.step(runner(decoder))[1]
 
 
 def answers(engine, asks):
     """All parts of each answer."""
     for number, ask in enumerate(asks):
-        assert engine.ask(number, ask)
+        assert engine.add_request(number, ask)
     found = {number: [] for number in range(len(asks))}
     while engine.ready:
         for number, part in step(engine):
@@ -90,26 +92,25 @@ def test_a_stop_token_ends_an_answer():
 
 def test_cancelled_answers_make_room():
     busy = engine(max_num_seqs=1)
-    busy.ask(1, ASK)
-    busy.ask(2, ASK)
+    busy.add_request(1, ASK)
+    busy.add_request(2, ASK)
     step(busy)
-    assert (busy.running, busy.waiting) == (1, 1)
-    busy.cancel(1)
+    assert (len(busy.scheduler.running), len(busy.scheduler.waiting)) == (1, 1)
+    busy.abort_request(1)
     assert {number for number, _ in step(busy)} == {2}
 
 
 def test_an_answer_can_be_cancelled_while_it_is_computed():
     busy = engine()
-    busy.ask(1, ASK)
-    work = busy.begin()
-    busy.cancel(1)
-    (logits,) = compute(DECODER, work)
-    busy.finish(choose(logits, work.questions, 90))
-    assert (busy.running, busy.ready) == (0, False)
+    busy.add_request(1, ASK)
+    batch = busy.schedule()
+    busy.abort_request(1)
+    busy.postprocess(runner().sample(batch, runner().forward(batch)))
+    assert (len(busy.scheduler.running), busy.ready) == (0, False)
 
 
 def test_an_answer_without_tokens_is_complete_at_once():
-    assert not engine().ask(1, replace(ASK, max_tokens=0))
+    assert not engine().add_request(1, replace(ASK, max_tokens=0))
 
 
 def test_weights_that_are_no_numbers_are_noticed():
@@ -118,7 +119,7 @@ def test_weights_that_are_no_numbers_are_noticed():
     broken = {name: torch.full_like(tensor, float("nan")) for name, tensor in weights_of(DEFINITION).items()}
     decoder = Decoder(rewritten(analyse(DEFINITION), SERVING), broken, precision="float32", slots=8)
     one = engine()
-    one.ask(1, ASK)
+    one.add_request(1, ASK)
     with pytest.raises(ComputeError, match="not finite"):
         step(one, decoder)
 
@@ -135,8 +136,8 @@ def test_tokens_that_are_drawn_again_are_the_same_up_to_a_wrong_one(sampling, gi
     for wrong in (None, 7):
         text = [token if place != wrong else (token + 1) % 90 for place, token in enumerate(written)]
         question = replace(ask, prompt=(*ask.prompt, *text), given=12, max_tokens=12)
-        assert busy.ask(1, question, again=12 - given)
-        assert busy.ask(2, ask)
+        assert busy.add_request(1, question, resample=12 - given)
+        assert busy.add_request(2, ask)
         found = {1: [], 2: []}
         while busy.ready:
             for number, part in step(busy):
@@ -156,7 +157,7 @@ def test_min_tokens_suppresses_stop_tokens_also_after_a_failover_and_in_an_audit
     assert tokens(answers(engine(), [replace(ask, prompt=(*ask.prompt, *found[:3]), given=3)])[0]) == found[3:]
     receipt = ResponseReceipt.from_bytes(ResponseReceipt.of(ask, "peer", "class", 90, found).to_bytes())
     auditor, again = engine(), []
-    auditor.ask(0, receipt.question, again=len(found))
+    auditor.add_request(0, receipt.question, resample=len(found))
     while auditor.ready:
         again += tokens(part for _, part in step(auditor))
     assert again == found

@@ -9,7 +9,10 @@ import torch
 
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
-from dcnr.inference.stage_messages import pack_chosen, unpack_work
+from dcnr.inference import loop
+from dcnr.inference.model_runner import ModelRunner
+from dcnr.inference.pipes import Pipes
+from dcnr.inference.stage_messages import pack_sampled, unpack_batch
 from dcnr.protocol.messages import Ask, Sampling
 from dcnr.roles import serving
 from dcnr.runtime import frames
@@ -32,15 +35,15 @@ class Process:
         self.now, self.rows_per_s, self.parts = 0.0, rows_per_s, parts
         self.leaving = () if parts == 1 else (("x", 0),)
         self.steps, self.inbox = [], []
-        monkeypatch.setattr(serving, "time", self)
+        monkeypatch.setattr(loop, "time", self)
 
     def run(self, *asks):
         self.inbox += [(frames.DATA, n, to_proto(ask).SerializeToString()) for n, ask in enumerate(asks)]
-        model = serving.LoadedModel(
-            decoder=self, positions=100_000, vocabulary=VOCABULARY, read=VOCABULARY, parts=self.parts, part=0,
-            passed_on=frozenset(), row_bytes=16,
+        model = ModelRunner(
+            decoder=self, kv_tokens=100_000, vocabulary=VOCABULARY, prompt_vocabulary=VOCABULARY, stages=self.parts,
+            row_bytes=16,
         )  # fmt: skip
-        serving._Answers(model, self, self).run()
+        loop.EngineLoop(model, Pipes(inbox=self, out=self), serving.protobuf_codec()).run()
 
     def perf_counter(self):
         return self.now
@@ -49,10 +52,10 @@ class Process:
 
     # --- decoder ---
 
-    def step(self, rows, wanted=None, entering=()):
+    def step(self, rows, logits_rows=None, entering=()):
         self.steps.append(len(rows))
         self.now += len(rows) / self.rows_per_s
-        return (torch.zeros(len(rows if self.leaving else wanted or ()), VOCABULARY),)
+        return (torch.zeros(len(rows if self.leaving else logits_rows or ()), VOCABULARY),)
 
     def free(self, slot):
         pass
@@ -76,10 +79,10 @@ class Process:
         """The other part of the model only answers for the first group."""
         kind, _, _ = frames.unpack(data[: frames.HEAD_BYTES])
         if kind == frames.PART:
-            group, work, _ = unpack_work(data[frames.HEAD_BYTES :])
+            group, work, _ = unpack_batch(data[frames.HEAD_BYTES :])
             if group == 0:
                 self.now += 0.1
-                self.inbox.append((frames.PART, 0, pack_chosen(group, [(7, None) for _ in work.questions])))
+                self.inbox.append((frames.PART, 0, pack_sampled(group, [(7, None) for _ in work.questions])))
 
     def flush(self):
         pass
@@ -103,12 +106,12 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
     signs = []
 
     class Slow(Process):
-        def step(self, rows, wanted=None, entering=()):
+        def step(self, rows, logits_rows=None, entering=()):
             if self.inbox == [] and len(rows) > 1:
                 for _ in range(50):
                     self.now += LIMITS.response_keepalive_s
-                    self.answers._sign()
-            return super().step(rows, wanted, entering)
+                    self.answers._send_keepalives()
+            return super().step(rows, logits_rows, entering)
 
         def write(self, data):
             kind, number, size = frames.unpack(data[: frames.HEAD_BYTES])
@@ -116,8 +119,8 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
                 signs.append((self.now, number))
 
     process = Slow(monkeypatch, 1000.0)
-    before = serving._Answers.run
-    monkeypatch.setattr(serving._Answers, "run", lambda self: (setattr(process, "answers", self), before(self)))
+    before = loop.EngineLoop.run
+    monkeypatch.setattr(loop.EngineLoop, "run", lambda self: (setattr(process, "answers", self), before(self)))
     with pytest.raises(Over):
         process.run(ask(10, 2))
     times = [at for at, _ in signs]

@@ -25,17 +25,22 @@ def alone(prompt, length):
 
 
 class Model:
-    def __init__(self, blocks=40, slots=6, at_once=3, rows=24, rows_beside=6):
+    def __init__(self, blocks=40, slots=6, max_num_seqs=3, token_budget=24, mixed_token_budget=6):
         self.blocks = blocks
         self.scheduler = Scheduler(
-            slots=range(slots), blocks=blocks, block=BLOCK, at_once=at_once, rows=rows, rows_beside=rows_beside
+            slots=range(slots),
+            num_blocks=blocks,
+            block_size=BLOCK,
+            max_num_seqs=max_num_seqs,
+            token_budget=token_budget,
+            mixed_token_budget=mixed_token_budget,
         )
         self.caches = [[] for _ in range(slots)]
         self.computed = 0
 
     def step(self):
         """What is complete, and why; ``None`` = there was nothing to do."""
-        step = self.scheduler.next()
+        step = self.scheduler.schedule()
         if step is None:
             return None
         for slot in step.frees:
@@ -49,13 +54,13 @@ class Model:
         assert sum(-(-(len(cache) + len(cache) // 8) // BLOCK) for cache in self.caches) <= self.blocks
         self.computed += len(step.rows)
         drawn = []
-        for row, answer, position in step.wanted:
+        for row, answer, position in step.logits:
             slot, place, token = step.rows[row]
-            assert (place, token) == (position, answer.text[position])
-            if position + 1 == len(answer.text):
-                assert self.caches[slot] == answer.text
+            assert (place, token) == (position, answer.token_ids[position])
+            if position + 1 == len(answer.token_ids):
+                assert self.caches[slot] == answer.token_ids
                 drawn.append(following(self.caches[slot]))
-        return self.scheduler.done(step, drawn)
+        return self.scheduler.postprocess(step, drawn)
 
     def finish(self):
         done = {}
@@ -87,32 +92,32 @@ def test_every_answer_is_that_of_the_model_alone(questions, blocks):
         prompt = (tokens * size)[:size]
         if more == 0 and (not scored or size == 1):
             continue
-        answer = model.scheduler.ask(prompt, size + more, {STOP}, scored=scored)
+        answer = model.scheduler.add(prompt, size + more, {STOP}, logits_from=scored)
         asked.append((answer, alone(prompt, size + more)))
         for _ in range(pause):
             finished |= model.step() or {}
         if cancelled and answer not in finished:
-            model.scheduler.cancel(answer)
+            model.scheduler.abort(answer)
             asked.pop()
     finished |= model.finish()
     assert finished.keys() == {answer for answer, _ in asked}
     for answer, expected in asked:
-        assert answer.text == expected
+        assert answer.token_ids == expected
         assert finished[answer] == (
-            "stop" if expected[-1] == STOP and len(answer.text) > answer.cached else "length"
-        ) or (expected[-1] == STOP and len(expected) == answer.length)
-    assert (model.scheduler.running, model.scheduler.waiting) == (0, 0)
+            "stop" if expected[-1] == STOP and len(answer.token_ids) > answer.num_cached_tokens else "length"
+        ) or (expected[-1] == STOP and len(expected) == answer.max_len)
+    assert (len(model.scheduler.running), len(model.scheduler.waiting)) == (0, 0)
 
 
 def test_a_conversation_goes_on_from_its_cache():
     model = Model()
-    first = model.scheduler.ask([1] * 30, 40)
+    first = model.scheduler.add([1] * 30, 40)
     model.finish()
     before = model.computed
-    second = model.scheduler.ask([*first.text, 2, 3], 44)
+    second = model.scheduler.add([*first.token_ids, 2, 3], 44)
     model.finish()
     # The last token of an answer was never read.
-    assert second.cached == 39
+    assert second.num_cached_tokens == 39
     assert model.computed - before == 4
 
 
@@ -120,9 +125,9 @@ def test_the_cache_that_was_used_longest_ago_is_given_up_first():
     model = Model(slots=3)
 
     def cached(token):
-        answer = model.scheduler.ask([token] * 20, 21)
+        answer = model.scheduler.add([token] * 20, 21)
         model.finish()
-        return answer.cached
+        return answer.num_cached_tokens
 
     assert [cached(token) for token in (1, 2, 3, 1)] == [0, 0, 0, 19]
     assert [cached(token) for token in (0, 1, 3, 2)] == [0, 19, 19, 0]
@@ -130,30 +135,30 @@ def test_the_cache_that_was_used_longest_ago_is_given_up_first():
 
 def test_equal_prompts_are_read_once():
     model = Model(blocks=60)
-    answers = [model.scheduler.ask([1, 2, 3] * 16, 49) for _ in range(3)]
+    answers = [model.scheduler.add([1, 2, 3] * 16, 49) for _ in range(3)]
     model.finish()
     assert model.computed <= 48 + 2
-    assert {tuple(answer.text) for answer in answers} == {tuple(alone([1, 2, 3] * 16, 49))}
+    assert {tuple(answer.token_ids) for answer in answers} == {tuple(alone([1, 2, 3] * 16, 49))}
 
 
 def test_nobody_waits_for_a_long_prompt():
-    model = Model(rows=16, rows_beside=4)
-    writing = model.scheduler.ask([0], 30)
+    model = Model(token_budget=16, mixed_token_budget=4)
+    writing = model.scheduler.add([0], 30)
     model.step()
-    long, short = model.scheduler.ask([1] * 100, 101), model.scheduler.ask([2] * 3, 4)
+    long, short = model.scheduler.add([1] * 100, 101), model.scheduler.add([2] * 3, 4)
     done = {}
     while short not in done:
-        before = len(writing.text)
+        before = len(writing.token_ids)
         done |= model.step()
-        assert len(writing.text) == before + 1
+        assert len(writing.token_ids) == before + 1
     assert long not in done
     assert model.finish().keys() == {writing, long}
 
 
 def test_a_large_answer_is_not_overtaken_while_it_waits_for_memory():
     model = Model(blocks=20)
-    model.scheduler.ask([0], 100)
-    large, small = model.scheduler.ask([1], 120), model.scheduler.ask([2], 3)
+    model.scheduler.add([0], 100)
+    large, small = model.scheduler.add([1], 120), model.scheduler.add([2], 3)
     done = list(model.finish())
     assert done.index(small) > 0
     assert large in done

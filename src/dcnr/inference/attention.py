@@ -13,13 +13,13 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from dcnr.inference.kernels import ALONE, QUERY_ROWS, QUERY_ROWS_MOST, Function
-from dcnr.inference.kv_cache import BLOCK, Caches
+from dcnr.inference.kernels import QUERY_ROWS, QUERY_ROWS_MOST, SINGLE_THREAD_ELEMENTS, Function
+from dcnr.inference.kv_cache import BLOCK, KVCache
 
-_HIDDEN: Final = float("-inf")
+_MASKED: Final = float("-inf")
 
 
-class Piece(NamedTuple):
+class Span(NamedTuple):
     """``size`` rows of a step from ``row`` on: positions of ``slot`` from ``position`` on."""
 
     slot: int
@@ -28,13 +28,13 @@ class Piece(NamedTuple):
     size: int
 
 
-def _cut(piece: Piece, most: int) -> list[Piece]:
+def _split(span: Span, most: int) -> list[Span]:
     """Pieces of at most ``most`` rows."""
-    slot, row, position, size = piece
-    return [Piece(slot, row + i, position + i, min(most, size - i)) for i in range(0, size, most)]
+    slot, row, position, size = span
+    return [Span(slot, row + i, position + i, min(most, size - i)) for i in range(0, size, most)]
 
 
-class Rotation:
+class RotaryEmbedding:
     """Rotary positions, as complex numbers [positions, size / 2]."""
 
     def __init__(self, table: Tensor) -> None:
@@ -45,35 +45,35 @@ class Rotation:
         self.rows = self._table[positions].unsqueeze(1)
 
 
-class Reading:
+class AttentionWorkspace:
     """What attentions with the same heads and window share in a step: memory for queries and results, masks, views of the caches.
 
     All layers use the same memory, one after another.
     """
 
-    def __init__(self, kind: int, heads: int, narrow: int, size: int, window: int | None, alone: bool) -> None:
-        """``kind``: position among the kinds of the caches. ``narrow``: number of heads of keys and values. ``alone``: each position by
+    def __init__(self, kind: int, heads: int, kv_heads: int, size: int, window: int | None, row_by_row: bool) -> None:
+        """``kind``: position among the kinds of the caches. ``kv_heads``: number of heads of keys and values. ``row_by_row``: each position by
         itself."""
-        self.kind, self.heads, self.narrow, self.size, self.window = kind, heads, narrow, size, window
-        self._group = heads // narrow
+        self.kind, self.heads, self.kv_heads, self.size, self.window = kind, heads, kv_heads, size, window
+        self._group = heads // kv_heads
         # The threads would divide a single head by its number of rows.
-        alone = alone or (narrow == 1 and torch.get_num_threads() > 2)
-        self._most = 1 if alone else max(1, QUERY_ROWS_MOST // self._group)
+        row_by_row = row_by_row or (kv_heads == 1 and torch.get_num_threads() > 2)
+        self._max_span = 1 if row_by_row else max(1, QUERY_ROWS_MOST // self._group)
         self._layout: tuple[int, tuple[tuple[int, int], ...]] = (0, ())
         self._template = torch.empty(0, 0)
 
-    def prepare(self, rows: int, pieces: Sequence[Piece], caches: Caches) -> None:
+    def prepare(self, rows: int, spans: Sequence[Span], kv_cache: KVCache) -> None:
         """For the next step, of ``rows`` rows with padding."""
-        pieces = [part for piece in pieces for part in _cut(piece, self._most)]
-        layout = (rows, tuple((piece.row, piece.size) for piece in pieces))
+        spans = [part for span in spans for part in _split(span, self._max_span)]
+        layout = (rows, tuple((span.row, span.size) for span in spans))
         if layout != self._layout:
             self._arrange(*layout)
             self._layout = layout
         into, keys_read, values_read = [], [], []
         self.masks = []
-        for piece, queries in zip(pieces, self.queries, strict=True):
-            keys, values = caches.keys[piece.slot][self.kind], caches.values[piece.slot][self.kind]
-            first, last = piece.position, piece.position + piece.size
+        for span, queries in zip(spans, self.queries, strict=True):
+            keys, values = kv_cache.keys[span.slot][self.kind], kv_cache.values[span.slot][self.kind]
+            first, last = span.position, span.position + span.size
             block = first // BLOCK * BLOCK
             start = 0 if self.window is None else max(0, block - self.window + 1) // BLOCK * BLOCK
             seen = slice(start, block + BLOCK)
@@ -81,47 +81,47 @@ class Reading:
             into.append(values[:, :, first:last].transpose(1, 2).unbind(0))
             keys_read.append(keys[..., seen].unbind(0))
             values_read.append(values[:, :, seen].unbind(0))
-            self.masks.append(self._mask(block - start, first - block, piece.size, queries.shape[1]))
-        self.into = list(zip(*into, strict=True))
+            self.masks.append(self._mask(block - start, first - block, span.size, queries.shape[1]))
+        self.kv_targets = list(zip(*into, strict=True))
         """Per layer, where the caches take keys and values."""
         self.keys, self.values = list(zip(*keys_read, strict=True)), list(zip(*values_read, strict=True))
         """Per layer and piece."""
 
-    def _arrange(self, rows: int, pieces: Sequence[tuple[int, int]]) -> None:
-        heads, narrow, group, size = self.heads, self.narrow, self._group, self.size
-        self.mixture = torch.zeros(rows, heads + 2 * narrow, size)
+    def _arrange(self, rows: int, spans: Sequence[tuple[int, int]]) -> None:
+        heads, kv_heads, group, size = self.heads, self.kv_heads, self._group, self.size
+        self.qkv = torch.zeros(rows, heads + 2 * kv_heads, size)
         """Queries, keys and values."""
-        self.flat = self.mixture.view(rows, -1)
-        self.turned: tuple[Tensor, ...] = ()
+        self.flat = self.qkv.view(rows, -1)
+        self.qk_complex: tuple[Tensor, ...] = ()
         if size % 2 == 0:
-            pairs = torch.view_as_complex(self.mixture.view(rows, heads + 2 * narrow, size // 2, 2))[
-                :, : heads + narrow
+            pairs = torch.view_as_complex(self.qkv.view(rows, heads + 2 * kv_heads, size // 2, 2))[
+                :, : heads + kv_heads
             ]
-            self.turned = torch.split(pairs, max(1, ALONE // pairs[0].numel()))
-        self.mixed = torch.zeros(rows, heads * size)
+            self.qk_complex = torch.split(pairs, max(1, SINGLE_THREAD_ELEMENTS // pairs[0].numel()))
+        self.output = torch.zeros(rows, heads * size)
         """What the heads found."""
-        self.taken: list[Tensor] = []
-        self.asked: list[Tensor] = []
-        self.asking: list[Tensor] = []
+        self.new_kv: list[Tensor] = []
+        self.new_queries: list[Tensor] = []
+        self.query_targets: list[Tensor] = []
         self.queries: list[Tensor] = []
-        self.found: list[Tensor] = []
-        self.given: list[Tensor] = []
-        self.giving: list[Tensor] = []
-        for row, count in pieces:
-            part = self.mixture[row : row + count]
-            self.taken += part[:, heads : heads + narrow], part[:, heads + narrow :]
-            self.asked.append(part[:, :heads].view(count, narrow, group, size))
+        self.results: list[Tensor] = []
+        self.result_sources: list[Tensor] = []
+        self.result_targets: list[Tensor] = []
+        for row, count in spans:
+            part = self.qkv[row : row + count]
+            self.new_kv += part[:, heads : heads + kv_heads], part[:, heads + kv_heads :]
+            self.new_queries.append(part[:, :heads].view(count, kv_heads, group, size))
             padded = -(-count * group // QUERY_ROWS) * QUERY_ROWS
-            queries, found = torch.zeros(2, narrow, padded, size)
+            queries, results = torch.zeros(2, kv_heads, padded, size)
             self.queries.append(queries)
-            self.found.append(found)
+            self.results.append(results)
             into, out = (
-                tensor[:, : count * group].view(narrow, group, count, size).permute(2, 0, 1, 3)
-                for tensor in (queries, found)
+                tensor[:, : count * group].view(kv_heads, group, count, size).permute(2, 0, 1, 3)
+                for tensor in (queries, results)
             )
-            self.asking.append(into)
-            self.given.append(out)
-            self.giving.append(self.mixed[row : row + count].view(count, narrow, group, size))
+            self.query_targets.append(into)
+            self.result_sources.append(out)
+            self.result_targets.append(self.output[row : row + count].view(count, kv_heads, group, size))
 
     def _mask(self, before: int, first: int, count: int, padded: int) -> Tensor:
         """0 for the keys that a query sees, for queries from ``first`` in their block on, and ``before`` keys before the block."""
@@ -142,10 +142,10 @@ def _template(columns: int, window: int | None) -> Tensor:
     """Masks of a block's queries for the block, in the last columns, and the keys before. Rows after the block are for padding."""
     query = torch.arange(BLOCK + QUERY_ROWS).unsqueeze(1)
     key = torch.arange(columns) - (columns - BLOCK)
-    hidden = key > query
+    masked = key > query
     if window is not None:
-        hidden |= key <= query - window
-    return torch.zeros(hidden.shape).masked_fill_(hidden & (query < BLOCK), _HIDDEN)
+        masked |= key <= query - window
+    return torch.zeros(masked.shape).masked_fill_(masked & (query < BLOCK), _MASKED)
 
 
 class Attention:
@@ -153,37 +153,37 @@ class Attention:
 
     def __init__(
         self,
-        reading: Reading,
+        workspace: AttentionWorkspace,
         layer: int,
         *,
         projection: Function,
         gain: Tensor | None,
         eps: float,
-        rotation: Rotation | None,
+        rotation: RotaryEmbedding | None,
         scale: float,
         output: Function | None,
     ) -> None:
-        self._reading, self._layer = reading, layer
+        self._workspace, self._layer = workspace, layer
         self._projection, self._output = projection, output
         self._gain, self._eps = gain, eps
         self._rotation, self._scale = rotation, scale
 
     def __call__(self, x: Tensor) -> Tensor:
-        shared, layer, scale = self._reading, self._layer, self._scale
+        shared, layer, scale = self._workspace, self._layer, self._scale
         shared.flat.copy_(self._projection(x))
         if self._gain is not None:
-            part = shared.mixture[:, : len(self._gain)]
+            part = shared.qkv[:, : len(self._gain)]
             torch.mul(functional.rms_norm(part, (shared.size,), None, self._eps), self._gain, out=part)
         if self._rotation is not None:
             first = 0
-            for turned in shared.turned:
-                turned.mul_(self._rotation.rows[first : first + len(turned)])
-                first += len(turned)
-        torch._foreach_copy_([*shared.into[layer], *shared.asking], [*shared.taken, *shared.asked])
-        for queries, keys, values, mask, found in zip(
-            shared.queries, shared.keys[layer], shared.values[layer], shared.masks, shared.found, strict=True
+            for qk_complex in shared.qk_complex:
+                qk_complex.mul_(self._rotation.rows[first : first + len(qk_complex)])
+                first += len(qk_complex)
+        torch._foreach_copy_([*shared.kv_targets[layer], *shared.query_targets], [*shared.new_kv, *shared.new_queries])
+        for queries, keys, values, mask, results in zip(
+            shared.queries, shared.keys[layer], shared.values[layer], shared.masks, shared.results, strict=True
         ):
-            shares = torch.softmax(torch.baddbmm(mask, queries, keys, alpha=scale), -1)
-            torch.bmm(shares, values, out=found)
-        torch._foreach_copy_(shared.giving, shared.given)
-        return shared.mixed.clone() if self._output is None else self._output(shared.mixed)
+            probabilities = torch.softmax(torch.baddbmm(mask, queries, keys, alpha=scale), -1)
+            torch.bmm(probabilities, values, out=results)
+        torch._foreach_copy_(shared.result_targets, shared.result_sources)
+        return shared.output.clone() if self._output is None else self._output(shared.output)

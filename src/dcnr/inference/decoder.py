@@ -9,16 +9,16 @@ from torch import Tensor
 
 from dcnr.ids import VNodeId
 from dcnr.inference import kernels
-from dcnr.inference.attention import Piece
-from dcnr.inference.kv_cache import BLOCK, Caches
-from dcnr.inference.layers import SAME, Compiler
+from dcnr.inference.attention import Span
+from dcnr.inference.kv_cache import BLOCK, KVCache
+from dcnr.inference.layers import IDENTITY, Compiler
 from dcnr.inference.serving_class import find_kernels
 from dcnr.model.kv_cache_support import ATTENTION, recomputed
 from dcnr.model.network import Network
 
 Row = tuple[int, int, int]
 """Slot, position and token."""
-_Value = tuple[VNodeId, int]
+Value = tuple[VNodeId, int]
 """An output slot of a VNode."""
 
 
@@ -52,17 +52,17 @@ class Decoder:
         """Longest text."""
         compiler = Compiler(network=network, weights=weights, kernels=self.kernels, context=self.context)
         edges = network.definition.edges
-        same: dict[_Value, _Value] = {}
-        calls: list[tuple[Callable[..., Tensor], tuple[_Value | None, ...], _Value]] = []
+        aliases: dict[Value, Value] = {}
+        calls: list[tuple[Callable[..., Tensor], tuple[Value | None, ...], Value]] = []
         last_attention = 0
-        entering: dict[_Value, None] = {}
-        leaving: dict[_Value, None] = {}
+        entering: dict[Value, None] = {}
+        leaving: dict[Value, None] = {}
         with torch.inference_mode():
             for vnode in network.order:
                 if vnode not in own:
                     continue
                 info = network.vnodes[vnode]
-                sources: list[_Value | None] = []
+                sources: list[Value | None] = []
                 for index in info.in_edges:
                     if index is None:
                         sources.append(None)
@@ -70,10 +70,10 @@ class Decoder:
                     source = (edges[index].source, edges[index].source_slot)
                     if source[0] not in own:
                         entering[source] = None
-                    sources.append(same.get(source, source))
-                if info.node.type in SAME:
+                    sources.append(aliases.get(source, source))
+                if info.node.type in IDENTITY:
                     assert sources[0] is not None
-                    same |= {(vnode, slot): sources[0] for slot in range(len(info.outputs))}
+                    aliases |= {(vnode, slot): sources[0] for slot in range(len(info.outputs))}
                 else:
                     calls.append((compiler.call(vnode), tuple(sources), (vnode, 0)))
                 if info.node.type in ATTENTION:
@@ -84,31 +84,31 @@ class Decoder:
         self.entering, self.leaving = tuple(entering), tuple(leaving)
         """Output slots of VNodes whose tensors other parts give to this one, and get from it."""
         results = self.leaving or ((result.node_id, result.slot_id),)
-        self._assign(calls, last_attention, [same.get(value, value) for value in results])
+        self._allocate_registers(calls, last_attention, [aliases.get(value, value) for value in results])
         self._logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[1:]
-        self._positions, self._readings = compiler.positions, tuple(compiler.readings.values())
+        self._positions, self._workspaces = compiler.positions, tuple(compiler.workspaces.values())
         self._rotations = tuple(compiler.rotations.values())
-        self._caches = Caches([(count, *sizes) for sizes, count in compiler.kinds.items()], slots)
+        self._kv_cache = KVCache([(count, *sizes) for sizes, count in compiler.kinds.items()], slots)
 
-    def _assign(
+    def _allocate_registers(
         self,
-        calls: Sequence[tuple[Callable[..., Tensor], tuple[_Value | None, ...], _Value]],
+        calls: Sequence[tuple[Callable[..., Tensor], tuple[Value | None, ...], Value]],
         last_attention: int,
-        results: Sequence[_Value],
+        results: Sequence[Value],
     ) -> None:
         """Give every value a register, which another value gets after its last use. Register 0 holds the tokens."""
-        last: dict[_Value, int] = dict.fromkeys(results, len(calls))
+        last: dict[Value, int] = dict.fromkeys(results, len(calls))
         for index in reversed(range(len(calls))):
             for source in calls[index][1]:
                 if source is not None:
                     last.setdefault(source, index)
-        register: dict[_Value | None, int] = {None: 0}
+        register: dict[Value | None, int] = {None: 0}
         for value in self.entering:
             register[value] = len(register)
         free: list[int] = []
         count = len(register)
         assigned = []
-        self._kept: tuple[int, ...] = tuple(register.values())
+        self._live_registers: tuple[int, ...] = tuple(register.values())
         for index, (call, sources, value) in enumerate(calls):
             taken = tuple(register[source] for source in sources)
             free += sorted({register[source] for source in sources if source is not None and last[source] == index})
@@ -118,12 +118,15 @@ class Decoder:
             register[value] = free.pop()
             assigned.append((call, taken, register[value]))
             if index + 1 == last_attention:
-                self._kept = (
+                self._live_registers = (
                     0,
                     *(register[value] for value in register if value is not None and last.get(value, 0) > index),
                 )
         self._registers = count
-        self._first, self._rest = tuple(assigned[:last_attention]), tuple(assigned[last_attention:])
+        self._calls_all_rows, self._calls_logits_rows = (
+            tuple(assigned[:last_attention]),
+            tuple(assigned[last_attention:]),
+        )
         """Calls up to the last attention, which needs all rows, and those after it."""
         self._results = tuple(register[value] for value in results)
 
@@ -132,25 +135,25 @@ class Decoder:
     @property
     def position_bytes(self) -> int:
         """Memory of a cached position. Caches grow in blocks of :data:`~dcnr.inference.kv_cache.BLOCK` positions."""
-        return self._caches.position_bytes
+        return self._kv_cache.position_bytes
 
     def length(self, slot: int) -> int:
         """Number of positions that the slot holds."""
-        return self._caches.lengths[slot]
+        return self._kv_cache.lengths[slot]
 
     def copy(self, source: int, target: int, length: int) -> None:
         """Begin ``target`` with the first ``length`` positions of another slot."""
         with torch.inference_mode():
-            self._caches.copy(source, target, length)
+            self._kv_cache.copy(source, target, length)
 
     def free(self, slot: int) -> None:
-        self._caches.free(slot)
+        self._kv_cache.free(slot)
 
     # --- steps -----------------------------------------------------------------------------------------------
 
     @torch.inference_mode()
     def step(
-        self, rows: Sequence[Row], wanted: Sequence[int] | None = None, entering: Sequence[Tensor] = ()
+        self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[Tensor] = ()
     ) -> tuple[Tensor, ...]:
         """Compute rows and cache them. Returns one tensor, the logits [wanted, vocabulary] of the rows with these indexes (``None`` = all).
 
@@ -162,46 +165,48 @@ class Decoder:
         padding = size - count
         tokens = torch.tensor([row[2] for row in rows] + [0] * padding)
         positions = torch.tensor([row[1] for row in rows] + [0] * padding)
-        pieces = self._pieces(rows)
+        spans = self._spans(rows)
         for rotation in self._rotations:
             rotation.prepare(positions)
-        for reading in self._readings:
-            reading.prepare(size, pieces, self._caches)
+        for workspace in self._workspaces:
+            workspace.prepare(size, spans, self._kv_cache)
         self._positions.rows = positions
         registers = [tokens] * self._registers
         for index, tensor in enumerate(entering, 1):
             registers[index] = torch.cat([tensor, tensor.new_zeros(padding, *tensor.shape[1:])]) if padding else tensor
-        for call, sources, target in self._first:
+        for call, sources, target in self._calls_all_rows:
             registers[target] = call(*[registers[source] for source in sources])
-        if wanted is not None and not self.leaving and len(wanted) < count:
-            count = len(wanted)
+        if logits_rows is not None and not self.leaving and len(logits_rows) < count:
+            count = len(logits_rows)
             if not count:
                 return (torch.empty(0, *self._logits),)
-            chosen = torch.tensor([*wanted, *[wanted[0]] * (kernels.rows(count, self.kernels.padded) - count)])
-            for index in self._kept:
+            chosen = torch.tensor(
+                [*logits_rows, *[logits_rows[0]] * (kernels.rows(count, self.kernels.padded) - count)]
+            )
+            for index in self._live_registers:
                 registers[index] = registers[index][chosen]
             self._positions.rows = positions[chosen]
-        for call, sources, target in self._rest:
+        for call, sources, target in self._calls_logits_rows:
             registers[target] = call(*[registers[source] for source in sources])
         return tuple(registers[index][:count] for index in self._results)
 
-    def _pieces(self, rows: Sequence[Row]) -> list[Piece]:
+    def _spans(self, rows: Sequence[Row]) -> list[Span]:
         """Cut the rows where the slot or the block changes, and make room for them."""
-        pieces: list[Piece] = []
-        lengths = self._caches.lengths
+        spans: list[Span] = []
+        lengths = self._kv_cache.lengths
         first = 0
         for index in range(1, len(rows) + 1):
             slot, position, _ = rows[first]
             if index < len(rows):
-                other, place, _ = rows[index]
-                if other == slot and place % BLOCK:
-                    assert place == position + index - first, "rows of a slot follow each other"
+                other, other_position, _ = rows[index]
+                if other == slot and other_position % BLOCK:
+                    assert other_position == position + index - first, "rows of a slot follow each other"
                     continue
             count = index - first
             assert position <= lengths[slot], "no position can be left out"
             assert position + count <= self.context, "the text is too long"
-            self._caches.extend(slot, position + count)
+            self._kv_cache.extend(slot, position + count)
             lengths[slot] = position + count
-            pieces.append(Piece(slot, first, position, count))
+            spans.append(Span(slot, first, position, count))
             first = index
-        return pieces
+        return spans

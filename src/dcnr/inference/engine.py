@@ -1,165 +1,140 @@
-"""Answers questions to a model: decides what is computed next, and makes answers of the tokens."""
+"""The inference engine: takes requests, and turns them into outputs step by step. A step is: schedule, run, post-process."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 
-from torch import Tensor
-
 from dcnr.config import Limits
-from dcnr.inference.decoder import Decoder, Row
 from dcnr.inference.kv_cache import BLOCK
-from dcnr.inference.logits import Chosen, Question
-from dcnr.inference.scheduler import Answer, Scheduler, Step, Wanted
+from dcnr.inference.logits import Sampled, TokenQuery
+from dcnr.inference.model_runner import Batch, ModelRunner
+from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
 from dcnr.protocol.inference import Answered, Ask, TokenLogprobs
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Work:
-    """A step of all parts of a model. See :class:`~dcnr.inference.scheduler.Step`."""
-
-    frees: Sequence[int]
-    copies: Sequence[tuple[int, int, int]]
-    rows: Sequence[Row]
-    wanted: Sequence[int]
-    """Rows whose logits ``questions`` are about."""
-    questions: Sequence[Question]
-
-
-def compute(decoder: Decoder, work: Work, entering: Sequence[Tensor] = ()) -> tuple[Tensor, ...]:
-    """See :meth:`Decoder.step`."""
-    for slot in work.frees:
-        decoder.free(slot)
-    for source, target, length in work.copies:
-        decoder.copy(source, target, length)
-    return decoder.step(work.rows, wanted=work.wanted, entering=entering)
+Outputs = list[tuple[int, Answered]]
+"""The response chunks of one step, each with the id of its request."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Open:
+class _Request:
     id: int
     ask: Ask
-    again: int
-    """So many tokens at the end of the prompt are drawn again."""
-    begun: bool = False
-    """Something was said."""
+    resample: int
+    has_output: bool = False
 
 
 class Engine:
-    """:meth:`begin`, the computation and :meth:`finish` follow each other. ``slots``: the ones of the decoder that it uses. ``positions``: that
-    can be cached in them."""
+    """Serves requests with continuous batching. It uses the given ``slots`` of the KV cache, with memory for ``kv_tokens`` in all."""
 
-    def __init__(self, *, slots: range, positions: int, context: int, limits: Limits) -> None:
-        self._scheduler = Scheduler(
+    def __init__(self, *, slots: range, kv_tokens: int, context: int, limits: Limits) -> None:
+        self.scheduler = Scheduler(
             slots=slots,
-            blocks=positions // BLOCK,
-            block=BLOCK,
-            at_once=min(limits.max_num_seqs, len(slots)),
-            rows=limits.prefill_token_budget,
-            rows_beside=limits.mixed_prefill_token_budget,
+            num_blocks=kv_tokens // BLOCK,
+            block_size=BLOCK,
+            max_num_seqs=min(limits.max_num_seqs, len(slots)),
+            token_budget=limits.prefill_token_budget,
+            mixed_token_budget=limits.mixed_prefill_token_budget,
         )
-        self.context = min(context, self._scheduler.longest)
-        """Longest text that it can continue."""
-        self._open: dict[Answer, _Open] = {}
-        self._step: Step | None = None
-        """What is computed at the moment."""
-        self._cancelled: list[int] = []
-        """Meanwhile."""
+        self.max_model_len = min(context, self.scheduler.max_model_len)
+        self.requests: dict[Sequence, _Request] = {}
+        """The running and waiting requests."""
+        self._in_flight: SchedulerOutput | None = None
+        self._deferred_aborts: list[int] = []
 
     @property
     def ready(self) -> bool:
-        """Whether there is something to begin with."""
-        return bool(self._open) and self._step is None
+        """Whether a step can be scheduled: there are requests, and no step is in flight."""
+        return bool(self.requests) and self._in_flight is None
 
-    @property
-    def running(self) -> int:
-        return self._scheduler.running
+    def add_request(self, id: int, ask: Ask, resample: int = 0) -> bool:
+        """Queues a request that :func:`~dcnr.inference.validation.check` has accepted. Returns false if it needs no computation.
 
-    @property
-    def waiting(self) -> int:
-        return self._scheduler.waiting
-
-    def ask(self, id: int, ask: Ask, again: int = 0) -> bool:
-        """``ask`` was checked (:func:`dcnr.inference.validation.check`). False = it asks for nothing, so it is complete. ``again``: so many
-        tokens at the end of the prompt are drawn again, each after the ones before it, and nothing else is answered."""
-        length = len(ask.prompt) - ask.given + ask.max_tokens
-        scored = len(ask.prompt) - again if again else 0 if ask.prompt_logprobs else None
-        if length == len(ask.prompt) and (scored is None or length == 1):
+        ``resample``: for an audit, the output is only this many last tokens of the prompt, each sampled again after those before it.
+        """
+        max_len = len(ask.prompt) - ask.given + ask.max_tokens
+        logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
+        if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
-        answer = self._scheduler.ask(ask.prompt, length, ask.stop, scored=scored)
-        self._open[answer] = _Open(id=id, ask=ask, again=again)
+        seq = self.scheduler.add(ask.prompt, max_len, ask.stop, logits_from=logits_from)
+        self.requests[seq] = _Request(id=id, ask=ask, resample=resample)
         return True
 
-    def cancel(self, id: int) -> None:
-        """Nobody waits for this answer. It may be complete."""
-        if self._step is not None:
-            self._cancelled.append(id)
+    def abort_request(self, id: int) -> None:
+        """Drops a request, unless it has finished already. While a step is in flight, this takes effect after it."""
+        if self._in_flight is not None:
+            self._deferred_aborts.append(id)
             return
-        for answer in [answer for answer, one in self._open.items() if one.id == id]:
-            self._scheduler.cancel(answer)
-            del self._open[answer]
+        for seq in [seq for seq, request in self.requests.items() if request.id == id]:
+            self.scheduler.abort(seq)
+            del self.requests[seq]
 
-    def begin(self, most: int | None = None) -> Work:
-        """The next step. Only if it is :attr:`ready`. ``most``: tokens of prompts in it."""
-        step = self._step = self._scheduler.next(most)
-        assert step is not None
-        return Work(
-            frees=step.frees,
-            copies=step.copies,
-            rows=step.rows,
-            wanted=[one.row for one in step.wanted],
-            questions=[self._question(one) for one in step.wanted],
+    def step(self, runner: ModelRunner, max_prefill_tokens: int | None = None) -> tuple[Batch, Outputs]:
+        """Runs one step of a whole model. With pipeline stages, the loop calls :meth:`schedule` and :meth:`postprocess` itself."""
+        batch = self.schedule(max_prefill_tokens)
+        sampled = runner.sample(batch, runner.forward(batch))
+        return batch, self.postprocess(sampled)
+
+    def schedule(self, max_prefill_tokens: int | None = None) -> Batch:
+        """Returns the batch of the next step. The engine must be :attr:`ready`."""
+        scheduled = self._in_flight = self.scheduler.schedule(max_prefill_tokens)
+        assert scheduled is not None
+        return Batch(
+            frees=scheduled.frees,
+            copies=scheduled.copies,
+            rows=scheduled.rows,
+            wanted=[row.row for row in scheduled.logits],
+            questions=[self._query(row) for row in scheduled.logits],
         )
 
-    def _question(self, wanted: Wanted) -> Question:
-        ask, text, position = self._open[wanted.answer].ask, wanted.answer.text, wanted.position + 1
-        if not wanted.drawn and not self._open[wanted.answer].again:
-            top = max(ask.logprobs, 0)
-            return Question(position=position, known=text[position], logprobs=top, sampling=ask.sampling)
-        sampling, begin = ask.sampling, len(ask.prompt) - ask.given
+    def _query(self, row: LogitsRow) -> TokenQuery:
+        request, token_ids, position = self.requests[row.seq], row.seq.token_ids, row.position + 1
+        ask, sampling = request.ask, request.ask.sampling
+        if not row.extends and not request.resample:  # A prompt logprob.
+            return TokenQuery(
+                position=position, known=token_ids[position], logprobs=max(ask.logprobs, 0), sampling=sampling
+            )
+        prompt_len = len(ask.prompt) - ask.given
         penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
-        return Question(
+        return TokenQuery(
             position=position,
             known=-1,
             logprobs=ask.logprobs,
             sampling=sampling,
-            prompt=text[:begin] if penalised else (),
-            answer=text[begin:position] if penalised else (),
-            suppressed=ask.stop if position - begin < ask.min_tokens else (),
+            prompt=token_ids[:prompt_len] if penalised else (),
+            answer=token_ids[prompt_len:position] if penalised else (),
+            suppressed=ask.stop if position - prompt_len < ask.min_tokens else (),
         )
 
-    def finish(self, chosen: Sequence[Chosen]) -> list[tuple[int, Answered]]:
-        """``chosen``: for the questions of :meth:`begin`. Returns what to say to whom."""
-        step, self._step = self._step, None
-        assert step is not None
-        tokens: dict[Answer, int] = {}
-        again: dict[Answer, list[int]] = {}
-        scores: dict[Answer, list[TokenLogprobs]] = {}
-        for (token, score), one in zip(chosen, step.wanted, strict=True):
-            if one.drawn:
-                tokens[one.answer] = token
-            elif self._open[one.answer].again:
-                again.setdefault(one.answer, []).append(token)
-            if score is not None:
-                scores.setdefault(one.answer, []).append(score)
-        finished = self._scheduler.done(step, list(tokens.values()))
-        told = []
-        for answer in dict.fromkeys((*tokens, *again, *scores, *finished)):
-            asked, found = self._open[answer], scores.get(answer, [])
-            own = 1 if answer in tokens and asked.ask.logprobs >= 0 else 0
-            part = Answered(
-                tokens=(tokens[answer],) if answer in tokens else tuple(again.get(answer, ())),
-                logprobs=tuple(found[len(found) - own :]),
-                finish=finished.get(answer, ""),
-                cached=0 if asked.begun else answer.cached,
-                prompt_logprobs=tuple(found[: len(found) - own]),
+    def postprocess(self, sampled: list[Sampled]) -> Outputs:
+        """Ends the step in flight. ``sampled`` has one entry for each query of its batch."""
+        scheduled, self._in_flight = self._in_flight, None
+        assert scheduled is not None
+        new_tokens: dict[Sequence, int] = {}
+        resampled: dict[Sequence, list[int]] = {}
+        logprobs: dict[Sequence, list[TokenLogprobs]] = {}
+        for (token, logprob), row in zip(sampled, scheduled.logits, strict=True):
+            if row.extends:
+                new_tokens[row.seq] = token
+            elif self.requests[row.seq].resample:
+                resampled.setdefault(row.seq, []).append(token)
+            if logprob is not None:
+                logprobs.setdefault(row.seq, []).append(logprob)
+        finished = self.scheduler.postprocess(scheduled, new_tokens.values())
+        outputs = []
+        for seq in dict.fromkeys((*new_tokens, *resampled, *logprobs, *finished)):
+            request, scores = self.requests[seq], logprobs.get(seq, [])
+            prompt_scores = len(scores) - (seq in new_tokens and request.ask.logprobs >= 0)
+            chunk = Answered(
+                tokens=(new_tokens[seq],) if seq in new_tokens else tuple(resampled.get(seq, ())),
+                logprobs=tuple(scores[prompt_scores:]),
+                finish=finished.get(seq, ""),
+                cached=0 if request.has_output else seq.num_cached_tokens,
+                prompt_logprobs=tuple(scores[:prompt_scores]),
             )
-            told.append((asked.id, part))
-            asked.begun = True
-            if answer in finished:
-                del self._open[answer]
-        cancelled, self._cancelled = self._cancelled, []
-        for id in cancelled:
-            self.cancel(id)
-        return told
+            outputs.append((request.id, chunk))
+            request.has_output = True
+            if seq in finished:
+                del self.requests[seq]
+        while self._deferred_aborts:
+            self.abort_request(self._deferred_aborts.pop(0))
+        return outputs

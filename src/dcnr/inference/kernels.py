@@ -25,11 +25,11 @@ Function = Callable[[Tensor], Tensor]
 QUERY_ROWS: Final = 6
 QUERY_ROWS_MOST: Final = 66
 """Attention gets a multiple of the first number of query rows, and at most the second unless a single position has more."""
-HALF_MOST: Final = 65504.0
+FP16_MAX: Final = 65504.0
 """The largest number in fp16."""
 _VECTOR: Final = 32
 """Elements that vector code takes at a time: two registers of AVX-512."""
-ALONE: Final = 16384
+SINGLE_THREAD_ELEMENTS: Final = 16384
 """A tensor of so many elements is computed by one thread."""
 
 _TILE: Final = 1 << 19
@@ -52,21 +52,19 @@ def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool, tile
     """
     weight = weight.float().contiguous()
     bias = None if bias is None else bias.float()
-    product = _by_rows if alone else _by_batch
-    if not half or float(weight.abs().max()) > HALF_MOST:
-        return lambda x: product(x, weight, bias)
+    matmul = _by_rows if alone else _by_batch
+    if not half or float(weight.abs().max()) > FP16_MAX:
+        return lambda x: matmul(x, weight, bias)
     if not tiled:
         packed, fbgemm = _half.linear_prepack_fp16(weight, bias), _half.linear_dynamic_fp16
         return lambda x: fbgemm(x, packed)
     count = max(_VECTOR, _TILE // weight.shape[1] // _VECTOR * _VECTOR)
     tiles = torch.split(weight.half(), count)
-    return _tiled(product, tiles, [None for _ in tiles] if bias is None else torch.split(bias, count))
+    return _tiled(matmul, tiles, [None for _ in tiles] if bias is None else torch.split(bias, count))
 
 
-def _tiled(product: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor | None]) -> Function:
-    return lambda x: torch.cat(
-        [product(x, tile.float(), bias) for tile, bias in zip(tiles, biases, strict=True)], dim=1
-    )
+def _tiled(matmul: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor | None]) -> Function:
+    return lambda x: torch.cat([matmul(x, tile.float(), bias) for tile, bias in zip(tiles, biases, strict=True)], dim=1)
 
 
 def _by_rows(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
@@ -76,19 +74,19 @@ def _by_rows(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
 def _by_batch(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
     # A single row would have another result.
     padded = x if len(x) > 1 else x.expand(2, -1).contiguous()
-    found: Tensor = _float._linear_pointwise(padded, weight, bias, "none", [], "")
-    return found[: len(x)]
+    result: Tensor = _float._linear_pointwise(padded, weight, bias, "none", [], "")
+    return result[: len(x)]
 
 
 def elementwise(function: Function) -> Function:
     """``function`` of single elements, for tensors [n, ..], so that an element's result does not depend on its place."""
 
     def whole(x: Tensor) -> Tensor:
-        if x.numel() <= ALONE and x.shape[-1] % _VECTOR == 0:
+        if x.numel() <= SINGLE_THREAD_ELEMENTS and x.shape[-1] % _VECTOR == 0:
             return function(x)
         width = x.shape[-1]
         x = functional.pad(x, (0, -width % _VECTOR)).contiguous()
-        count = max(1, ALONE // x[0].numel())
+        count = max(1, SINGLE_THREAD_ELEMENTS // x[0].numel())
         return torch.cat([function(part) for part in torch.split(x, count)])[..., :width].contiguous()
 
     return whole

@@ -14,7 +14,7 @@ _SHIFT: Final = 16
 """Elements between the rows of keys in addition to their length. With a power of two, all rows would share few cache lines."""
 
 
-class Caches:
+class KVCache:
     """``kinds``: (number of attentions, heads of keys and values, size of a head), for all attentions that have the same sizes."""
 
     def __init__(self, kinds: Sequence[tuple[int, int, int]], slots: int) -> None:
@@ -46,14 +46,14 @@ class Caches:
 
     def extend(self, slot: int, length: int) -> None:
         """Make room for ``length`` positions. A long cache grows by an eighth, because what it holds is copied."""
-        held = self.values[slot][0].shape[2] if self.values[slot] else 0
-        if length <= held:
+        capacity = self.values[slot][0].shape[2] if self.values[slot] else 0
+        if length <= capacity:
             return
-        room = -(-max(length, held + held // 8) // BLOCK) * BLOCK
+        new_capacity = -(-max(length, capacity + capacity // 8) // BLOCK) * BLOCK
         keys, values = self.keys[slot], self.values[slot]
         # Zeros, because hidden positions are multiplied by 0, which does not remove infinities.
-        self.keys[slot] = [torch.zeros(count, heads, size, room + _SHIFT) for count, heads, size in self._kinds]
-        self.values[slot] = [torch.zeros(count, heads, room, size) for count, heads, size in self._kinds]
+        self.keys[slot] = [torch.zeros(count, heads, size, new_capacity + _SHIFT) for count, heads, size in self._kinds]
+        self.values[slot] = [torch.zeros(count, heads, new_capacity, size) for count, heads, size in self._kinds]
         self._fill(slot, keys, values, self.lengths[slot])
 
     def _fill(self, slot: int, keys: Sequence[Tensor], values: Sequence[Tensor], length: int) -> None:

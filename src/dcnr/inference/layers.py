@@ -14,14 +14,14 @@ from torch.nn import functional
 
 from dcnr.compute.library import LIBRARY, angles
 from dcnr.ids import VNodeId
-from dcnr.inference.attention import Attention, Reading, Rotation
-from dcnr.inference.kernels import HALF_MOST, Function, elementwise, linear
+from dcnr.inference.attention import Attention, AttentionWorkspace, RotaryEmbedding
+from dcnr.inference.kernels import FP16_MAX, Function, elementwise, linear
 from dcnr.inference.serving_class import Kernels
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import Call, integer, number, text
 from dcnr.model.types import CATALOGUE
 
-SAME: Final = ("broadcast", "dropout")
+IDENTITY: Final = ("broadcast", "dropout")
 """Types that only pass on their input when nothing is trained."""
 _QK_EPS: Final = 1e-6
 
@@ -43,14 +43,14 @@ class Compiler:
     positions: Positions = field(default_factory=Positions)
     kinds: dict[tuple[int, int], int] = field(default_factory=dict)
     """(Heads of keys and values, size of a head), with the number of attentions."""
-    readings: dict[tuple[int, int, int, int | None], Reading] = field(default_factory=dict)
-    rotations: dict[tuple[Any, ...], Rotation] = field(default_factory=dict)
+    workspaces: dict[tuple[int, int, int, int | None], AttentionWorkspace] = field(default_factory=dict)
+    rotations: dict[tuple[Any, ...], RotaryEmbedding] = field(default_factory=dict)
 
     @property
     def half(self) -> bool:
         return self.kernels.precision == "fp16"
 
-    def product(self, weight: Tensor, bias: Tensor | None) -> Function:
+    def matmul(self, weight: Tensor, bias: Tensor | None) -> Function:
         return linear(weight, bias, half=self.half, alone=self.kernels.alone, tiled=self.kernels.tiled)
 
     def call(self, vnode: VNodeId) -> Callable[..., Tensor]:
@@ -71,31 +71,31 @@ class Compiler:
             return torch.cat([self.weights[f"{head}.{name}"] for head in heads])
         return self.weights[f"{holder}.{name}"]
 
-    def needed(self, info: VNodeInfo, name: str) -> Tensor:
-        found = self.weight(info, name)
-        assert found is not None, f"{info.node.id} has no {name}"
-        return found
+    def required_weight(self, info: VNodeInfo, name: str) -> Tensor:
+        tensor = self.weight(info, name)
+        assert tensor is not None, f"{info.node.id} has no {name}"
+        return tensor
 
     def vector(self, info: VNodeInfo, name: str) -> Tensor | None:
-        found = self.weight(info, name)
-        return None if found is None else found.float()
+        tensor = self.weight(info, name)
+        return None if tensor is None else tensor.float()
 
 
 def _embedder(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
-    table, positions = compiler.needed(info, "weight"), compiler.positions
-    if compiler.half and table.element_size() > 2 and float(table.abs().max()) <= HALF_MOST:
+    table, positions = compiler.required_weight(info, "weight"), compiler.positions
+    if compiler.half and table.element_size() > 2 and float(table.abs().max()) <= FP16_MAX:
         table = table.half()
     if text(info.settings, "position_encoding") != "learned":
         return lambda tokens: functional.embedding(tokens, table).float()
-    learned = compiler.needed(info, "position.weight").float()
+    learned = compiler.required_weight(info, "position.weight").float()
     return lambda tokens: functional.embedding(tokens, table).float() + learned[positions.rows]
 
 
 def _linear(compiler: Compiler, info: VNodeInfo) -> Function:
-    product = compiler.product(compiler.needed(info, "weight"), compiler.weight(info, "bias"))
+    matmul = compiler.matmul(compiler.required_weight(info, "weight"), compiler.weight(info, "bias"))
     if len(info.inputs[0].shape) == 2:
-        return product
-    return lambda x: product(x.flatten(0, -2)).view(*x.shape[:-1], -1)
+        return matmul
+    return lambda x: matmul(x.flatten(0, -2)).view(*x.shape[:-1], -1)
 
 
 def _layernorm(compiler: Compiler, info: VNodeInfo) -> Function:
@@ -133,7 +133,7 @@ def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
     settings, size = info.settings, integer(info.settings, "head_dim")
     # A single head has fewer settings.
     heads = integer(settings, "num_heads") if "num_heads" in settings else 1
-    narrow = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
+    kv_heads = integer(settings, "num_kv_heads") if "num_kv_heads" in settings else 1
     scale = number(settings, "scale") if "scale" in settings else size**-0.5
     window = integer(settings, "window") if settings.get("window") is not None else None
     if window is not None and window >= compiler.context:
@@ -141,12 +141,12 @@ def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
     rotation = _rotation(compiler, info) if text(settings, "position_encoding") == "rope" else None
 
     def parts(name: str) -> Tensor | None:
-        found = [compiler.weight(info, f"{part}.{name}") for part in "qkv"]
-        if found[0] is None:
+        qkv = [compiler.weight(info, f"{part}.{name}") for part in "qkv"]
+        if qkv[0] is None:
             return None
         if rotation is not None:
-            found[:2] = [_paired(part, size) for part in found[:2] if part is not None]
-        return torch.cat([part.float() for part in found if part is not None])
+            qkv[:2] = [_paired(part, size) for part in qkv[:2] if part is not None]
+        return torch.cat([part.float() for part in qkv if part is not None])
 
     weight = parts("weight")
     assert weight is not None
@@ -156,19 +156,19 @@ def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
         assert other is not None
         if rotation is not None:
             gain, other = _paired(gain, size), _paired(other, size)
-        gains = torch.cat([gain.expand(heads, size), other.expand(narrow, size)])
+        gains = torch.cat([gain.expand(heads, size), other.expand(kv_heads, size)])
     output = None
     if (projection := compiler.weight(info, "o.weight")) is not None:
-        output = compiler.product(projection, compiler.weight(info, "o.bias"))
-    layer = compiler.kinds.get((narrow, size), 0)
-    compiler.kinds[narrow, size] = layer + 1
-    kind = list(compiler.kinds).index((narrow, size))
+        output = compiler.matmul(projection, compiler.weight(info, "o.bias"))
+    layer = compiler.kinds.get((kv_heads, size), 0)
+    compiler.kinds[kv_heads, size] = layer + 1
+    kind = list(compiler.kinds).index((kv_heads, size))
     return Attention(
-        compiler.readings.setdefault(
-            (kind, heads, size, window), Reading(kind, heads, narrow, size, window, compiler.kernels.alone)
+        compiler.workspaces.setdefault(
+            (kind, heads, size, window), AttentionWorkspace(kind, heads, kv_heads, size, window, compiler.kernels.alone)
         ),
         layer,
-        projection=compiler.product(weight, parts("bias")),
+        projection=compiler.matmul(weight, parts("bias")),
         gain=gains,
         eps=_QK_EPS,
         rotation=rotation,
@@ -185,7 +185,7 @@ def _paired(tensor: Tensor, size: int) -> Tensor:
     return tensor.view(-1, 2, size // 2, *tensor.shape[1:]).transpose(1, 2).reshape(tensor.shape)
 
 
-def _rotation(compiler: Compiler, info: VNodeInfo) -> Rotation:
+def _rotation(compiler: Compiler, info: VNodeInfo) -> RotaryEmbedding:
     settings = info.settings
     scaling, kind, original = 1.0, "linear", 0
     if settings.get("rope_scaling") is not None:
@@ -194,7 +194,7 @@ def _rotation(compiler: Compiler, info: VNodeInfo) -> Rotation:
     key = (integer(settings, "head_dim"), number(settings, "rope_theta"), scaling, kind, original)
     if key not in compiler.rotations:
         cos, sin = angles(compiler.context, *key, torch.float32)
-        compiler.rotations[key] = Rotation(torch.complex(cos, sin).squeeze(1))
+        compiler.rotations[key] = RotaryEmbedding(torch.complex(cos, sin).squeeze(1))
     return compiler.rotations[key]
 
 
@@ -202,7 +202,7 @@ def _by_kernel(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
     """The arithmetic of the catalogue, for one row at a time, because its results may depend on the number of rows."""
     kind = CATALOGUE[info.node.type]
     names = {spec.name for spec in info.parameters} | ({kind.tensor} if info.tied_to is not None else set())
-    weights = {name: compiler.needed(info, name).float() for name in names}
+    weights = {name: compiler.required_weight(info, name).float() for name in names}
     context = Call(vnode=info.node.id, settings=info.settings)
 
     def call(*inputs: Tensor) -> Tensor:

@@ -14,7 +14,7 @@ _SETTINGS = tuple(field.name for field in fields(Sampling))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Question:
+class TokenQuery:
     """About the token at ``position``, which follows the row of some logits."""
 
     position: int
@@ -30,27 +30,27 @@ class Question:
     """Tokens that must not be drawn."""
 
 
-Chosen = tuple[int, TokenLogprobs | None]
+Sampled = tuple[int, TokenLogprobs | None]
 """The token, with what was asked about it."""
 
 
-def choose(logits: Tensor, questions: Sequence[Question], vocabulary: int) -> list[Chosen]:
+def process_logits(logits: Tensor, queries: Sequence[TokenQuery], vocabulary: int) -> list[Sampled]:
     """One for each row of ``logits``. Raises :class:`~dcnr.errors.ComputeError` if they are no numbers."""
-    tokens = [one.known for one in questions]
-    places = [place for place, token in enumerate(tokens) if token < 0]
-    if places:
-        samplers = [_sampler(questions[place]) for place in places]
-        rows = logits if len(places) == len(questions) else logits[places]
-        drawn = draw(rows, samplers, [questions[place].position for place in places], vocabulary)
-        for place, token in zip(places, drawn, strict=True):
-            tokens[place] = token
+    tokens = [query.known for query in queries]
+    indexes = [index for index, token in enumerate(tokens) if token < 0]
+    if indexes:
+        samplers = [_sampler(queries[index]) for index in indexes]
+        rows = logits if len(indexes) == len(queries) else logits[indexes]
+        drawn = draw(rows, samplers, [queries[index].position for index in indexes], vocabulary)
+        for index, token in zip(indexes, drawn, strict=True):
+            tokens[index] = token
     scores: list[TokenLogprobs | None] = [None] * len(tokens)
-    for top in {one.logprobs for one in questions if one.logprobs >= 0}:
-        places = [place for place, one in enumerate(questions) if one.logprobs == top]
-        found = logprobs(logits[places], [tokens[place] for place in places], top, vocabulary)
-        for place, (logprob, best) in zip(places, found, strict=True):
-            scores[place] = TokenLogprobs(
-                token=tokens[place],
+    for top in {query.logprobs for query in queries if query.logprobs >= 0}:
+        indexes = [index for index, query in enumerate(queries) if query.logprobs == top]
+        scored = logprobs(logits[indexes], [tokens[index] for index in indexes], top, vocabulary)
+        for index, (logprob, best) in zip(indexes, scored, strict=True):
+            scores[index] = TokenLogprobs(
+                token=tokens[index],
                 logprob=logprob,
                 top_tokens=tuple(token for token, _ in best),
                 top_logprobs=tuple(value for _, value in best),
@@ -58,6 +58,6 @@ def choose(logits: Tensor, questions: Sequence[Question], vocabulary: int) -> li
     return list(zip(tokens, scores, strict=True))
 
 
-def _sampler(question: Question) -> Sampler:
-    settings = {name: getattr(question.sampling, name) for name in _SETTINGS}
-    return Sampler(**settings, prompt=question.prompt, answer=question.answer, suppressed=question.suppressed)
+def _sampler(query: TokenQuery) -> Sampler:
+    settings = {name: getattr(query.sampling, name) for name in _SETTINGS}
+    return Sampler(**settings, prompt=query.prompt, answer=query.answer, suppressed=query.suppressed)

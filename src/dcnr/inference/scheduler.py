@@ -1,273 +1,258 @@
-"""Decides which rows a serving process computes next, so that answers share its steps, its memory, and what others have begun with.
+"""The scheduler: continuous batching, chunked prefill and prefix caching.
 
-A *row* is a token at a position of the text in a slot, whose keys and values are cached. Every answer that is being written gets one row in each
-step. Prompts are read in portions between them, in turns. When an answer is complete, its slot keeps the text, and later texts that begin alike go on
-from there.
-
-Memory is counted in blocks of positions. An answer begins when there is room for all of it, and none overtakes it before: so none fails midway, and
-none waits for ever.
+Each running sequence has a *slot* of the KV cache. A step is a flat batch of *rows*, one per token: (slot, position, token id). KV memory is
+counted in blocks of positions. Sequences are admitted first come, first served, and only if there is memory for their maximum length: so none
+is preempted, and none starves.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dcnr.protocol.inference import LENGTH, STOP
 
-_WORTH_A_COPY = 16
-"""A beginning is copied from another slot if that saves so many rows. Copying costs as much as a few."""
+_MIN_COPY_TOKENS = 16
+"""A cached prefix is copied from another slot if that saves this many tokens. A copy costs as much as computing a few."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Answer:
-    """``text``: the prompt, and what was drawn since. ``length``: of the complete text at most."""
+class Sequence:
+    """The tokens of one request: its prompt, and those sampled since, up to ``max_len`` in all."""
 
-    text: list[int]
-    length: int
-    stop: frozenset[int]
-    scored: int | None
-    """The logits for the tokens of the prompt from here on are wanted, too."""
-    cached: int = 0
-    """How many positions of the prompt others had computed."""
-    turn: int = 0
-    """Step in which a part of its prompt was read last."""
+    token_ids: list[int]
+    max_len: int
+    stop_token_ids: frozenset[int]
+    logits_from: int | None
+    """First position of the prompt whose token needs logits too (prompt logprobs, audits). Such a sequence uses no cached prefix."""
+    num_cached_tokens: int = 0
+    """Number of prompt tokens that were found in the prefix cache."""
+    last_prefill_step: int = 0
+    """The newest step that had a prefill chunk of this sequence. The sequence that has waited longest gets the next chunk."""
 
     @property
-    def needed(self) -> int:
-        """Number of positions that must be computed for the next token. Nothing follows the last one."""
-        return min(len(self.text), self.length - 1)
+    def num_needed_tokens(self) -> int:
+        """Number of tokens that must be in the KV cache before the next one is sampled. The very last token is never computed."""
+        return min(len(self.token_ids), self.max_len - 1)
 
 
-class Wanted(NamedTuple):
-    """The logits of a row: for the token after ``position``, which is to be drawn if the text ends there."""
+class LogitsRow(NamedTuple):
+    """A row of the batch whose logits are needed: those for the token after ``position`` of ``seq``."""
 
     row: int
-    answer: Answer
+    seq: Sequence
     position: int
 
     @property
-    def drawn(self) -> bool:
-        return self.position + 1 == len(self.answer.text)
+    def extends(self) -> bool:
+        """Whether the row is the sequence's last token, so that a new token is sampled and appended."""
+        return self.position + 1 == len(self.seq.token_ids)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
-    """What to do, in this order."""
+@dataclass(slots=True)
+class SchedulerOutput:
+    """The work of one step, in the order in which it is done."""
 
-    frees: tuple[int, ...]
-    """Slots whose caches are given up."""
-    copies: tuple[tuple[int, int, int], ...]
-    """From slot, to slot, number of positions."""
-    rows: tuple[tuple[int, int, int], ...]
-    """Slot, position, token."""
-    wanted: tuple[Wanted, ...]
+    frees: list[int] = field(default_factory=list)
+    """Slots whose KV caches are evicted."""
+    copies: list[tuple[int, int, int]] = field(default_factory=list)
+    """Cached prefixes to copy: source slot, target slot, number of tokens."""
+    rows: list[tuple[int, int, int]] = field(default_factory=list)
+    """Tokens to compute: slot, position, token id."""
+    logits: list[LogitsRow] = field(default_factory=list)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Slot:
+    """The scheduler's view of one slot of the KV cache. Without a sequence, it is an entry of the prefix cache."""
+
     number: int
-    text: list[int] = field(default_factory=list)
-    """That of ``answer``, or of the one that was here before."""
-    held: int = 0
-    """Number of positions in the cache."""
-    blocks: int = 0
-    answer: Answer | None = None
-    used: int = 0
-    """The step in which its answer was completed. The oldest one is given up first."""
+    seq: Sequence | None = None
+    token_ids: list[int] = field(default_factory=list)
+    """Tokens of ``seq``, or of the slot's previous sequence."""
+    num_computed_tokens: int = 0
+    num_blocks: int = 0
+    released_step: int = 0
+    """The step in which the slot's last sequence ended, for LRU eviction."""
 
 
 class Scheduler:
-    """:meth:`next`, the computation and :meth:`done` follow each other. Everything else may happen between two steps."""
+    """Chooses the tokens of each step. :meth:`schedule` and :meth:`postprocess` alternate; other calls come between steps."""
 
-    def __init__(self, *, slots: range, blocks: int, block: int, at_once: int, rows: int, rows_beside: int) -> None:
-        """``blocks``: of ``block`` positions each, in all. ``at_once``: most answers that are computed together. ``rows``: of prompts in a step;
-        ``rows_beside``: if others wait for their next tokens meanwhile."""
-        assert at_once <= len(slots)
-        self._slots = [_Slot(number=number) for number in slots]
-        self._blocks, self._block = blocks, block
-        self._at_once, self._rows, self._rows_beside = at_once, rows, rows_beside
-        self._waiting: deque[Answer] = deque()
-        self._turn = 0
-
-    # --- answers -----------------------------------------------------------------------------------------------
+    def __init__(
+        self,
+        *,
+        slots: range,
+        num_blocks: int,
+        block_size: int,
+        max_num_seqs: int,
+        token_budget: int,
+        mixed_token_budget: int,
+    ) -> None:
+        """``token_budget``: prefill tokens per step; ``mixed_token_budget``: the same for a step in which other sequences decode."""
+        assert max_num_seqs <= len(slots)
+        self._slots = {number: _Slot(number=number) for number in slots}
+        self._num_blocks, self._block_size, self._max_num_seqs = num_blocks, block_size, max_num_seqs
+        self._token_budget, self._mixed_token_budget = token_budget, mixed_token_budget
+        self._step = 0
+        self.waiting: deque[Sequence] = deque()
+        self.max_model_len = num_blocks * block_size * 8 // 9 + 1
+        """Length of the longest sequence for which there is KV memory."""
 
     @property
-    def longest(self) -> int:
-        """Length of the longest text for which there is memory."""
-        return self._blocks * self._block * 8 // 9 + 1
+    def running(self) -> dict[Sequence, _Slot]:
+        return {slot.seq: slot for slot in self._slots.values() if slot.seq is not None}
 
-    @property
-    def running(self) -> int:
-        return sum(slot.answer is not None for slot in self._slots)
+    def add(
+        self, prompt: Iterable[int], max_len: int, stop: Collection[int] = (), *, logits_from: int | None = None
+    ) -> Sequence:
+        """Queues a sequence. ``max_len`` is at most :attr:`max_model_len`, and must leave something to compute."""
+        seq = Sequence(token_ids=[*prompt], max_len=max_len, stop_token_ids=frozenset(stop), logits_from=logits_from)
+        assert 0 < len(seq.token_ids) <= max_len <= self.max_model_len
+        assert len(seq.token_ids) < max_len or (logits_from is not None and max_len > 1)
+        self.waiting.append(seq)
+        return seq
 
-    @property
-    def waiting(self) -> int:
-        return len(self._waiting)
-
-    def ask(
-        self, prompt: Sequence[int], length: int, stop: Collection[int] = (), *, scored: int | None = None
-    ) -> Answer:
-        """``length``: of prompt and answer, at most :attr:`longest`. Something must be left to compute. ``scored``: see :class:`Answer`."""
-        answer = Answer(text=[*prompt], length=length, stop=frozenset(stop), scored=scored)
-        assert 0 < len(prompt) <= length <= self.longest
-        assert len(prompt) < length or (scored is not None and length > 1)
-        self._waiting.append(answer)
-        return answer
-
-    def cancel(self, answer: Answer) -> None:
-        """Nobody waits for it any more. It may be complete."""
-        if answer in self._waiting:
-            self._waiting.remove(answer)
-        for slot in self._slots:
-            if slot.answer is answer:
-                self._leave(slot)
-
-    def _leave(self, slot: _Slot) -> None:
-        assert slot.answer is not None
-        slot.answer, slot.text = None, slot.text[: slot.held]
-        slot.blocks, slot.used = self._size(slot.held), self._turn
+    def abort(self, seq: Sequence) -> None:
+        """Drops a sequence, unless it has finished already."""
+        if seq in self.waiting:
+            self.waiting.remove(seq)
+        if (slot := self.running.get(seq)) is not None:
+            self._release(slot)
 
     # --- steps -------------------------------------------------------------------------------------------------
 
-    def next(self, most: int | None = None) -> Step | None:
-        """``most``: tokens of prompts that are read in this step. ``None`` = there is nothing to compute."""
-        self._turn += 1
-        frees = self._admit()
-        copies: list[tuple[int, int, int]] = []
-        rows: list[tuple[int, int, int]] = []
-        wanted: list[Wanted] = []
-        reading: list[tuple[int, _Slot, Answer]] = []
-        for slot in self._slots:
-            if (answer := slot.answer) is None:
-                continue
-            if answer.needed - slot.held == 1:
-                self._compute(slot, answer, answer.needed, rows, wanted)
+    def schedule(self, max_prefill_tokens: int | None = None) -> SchedulerOutput | None:
+        """Returns the next step, or ``None`` if there is nothing to compute. ``max_prefill_tokens`` lowers the token budget."""
+        self._step += 1
+        output = SchedulerOutput()
+        # Continuous batching: waiting sequences join the batch at any step, and each decoding sequence gets one token in every step.
+        self._admit(output)
+        prefilling = []
+        for seq, slot in self.running.items():
+            if seq.num_needed_tokens - slot.num_computed_tokens == 1:
+                self._add_rows(output, slot, seq, seq.num_needed_tokens)
             else:
-                reading.append((answer.turn, slot, answer))
-        room = self._rows_beside if rows else self._rows
-        if most is not None:
-            room = min(room, most)
-        for _, slot, answer in sorted(reading, key=lambda each: each[0]):
-            if room <= 0:
+                prefilling.append((seq, slot))
+        # Chunked prefill: prompts share a token budget, round robin, so that a long one does not stall the others.
+        token_budget = self._mixed_token_budget if output.rows else self._token_budget
+        if max_prefill_tokens is not None:
+            token_budget = min(token_budget, max_prefill_tokens)
+        for seq, slot in sorted(prefilling, key=lambda pair: pair[0].last_prefill_step):
+            if token_budget <= 0:
                 break
-            answer.turn = self._turn
-            if (copy := self._borrow(slot, answer)) is not None:
-                copies.append(copy)
-            end = min(answer.needed, slot.held + room)
-            if end < answer.needed and (whole := end // self._block * self._block) > slot.held:
-                end = whole
-            room -= end - slot.held
-            self._compute(slot, answer, end, rows, wanted)
-        if not rows:
-            assert not self._waiting, "an answer has no room, and nobody will make any"
-            return None
-        return Step(frees=tuple(frees), copies=tuple(copies), rows=tuple(rows), wanted=tuple(wanted))
+            seq.last_prefill_step = self._step
+            self._copy_prefix(output, slot, seq)
+            end = min(seq.num_needed_tokens, slot.num_computed_tokens + token_budget)
+            if end < seq.num_needed_tokens and (aligned := end - end % self._block_size) > slot.num_computed_tokens:
+                end = aligned
+            token_budget -= end - slot.num_computed_tokens
+            self._add_rows(output, slot, seq, end)
+        assert output.rows or not self.waiting, "a sequence waits for memory that nobody will free"
+        return output if output.rows else None
 
     @staticmethod
-    def _compute(slot: _Slot, answer: Answer, end: int, rows: list[tuple[int, int, int]], wanted: list[Wanted]) -> None:
-        for position in range(slot.held, end):
+    def _add_rows(output: SchedulerOutput, slot: _Slot, seq: Sequence, end: int) -> None:
+        """Schedules the sequence's tokens that are not in the KV cache, up to position ``end``."""
+        for position in range(slot.num_computed_tokens, end):
             following = position + 1
-            if following == len(answer.text) or (answer.scored is not None and following >= answer.scored):
-                wanted.append(Wanted(len(rows), answer, position))
-            rows.append((slot.number, position, answer.text[position]))
+            if following == len(seq.token_ids) or (seq.logits_from is not None and following >= seq.logits_from):
+                output.logits.append(LogitsRow(len(output.rows), seq, position))
+            output.rows.append((slot.number, position, seq.token_ids[position]))
 
-    def done(self, step: Step, drawn: Sequence[int]) -> dict[Answer, str]:
-        """The rows are computed. ``drawn``: the tokens after those of ``step.wanted`` that end a text. Returns the answers that are complete, and why:
-        ``stop`` or ``length``."""
-        for slot, position, _ in step.rows:
-            self._slots[slot - self._slots[0].number].held = position + 1
-        finished: dict[Answer, str] = {}
-        for answer, token in zip([one.answer for one in step.wanted if one.drawn], drawn, strict=True):
-            answer.text.append(token)
-            if token in answer.stop:
-                finished[answer] = STOP
-        for place in self._slots:
-            if (running := place.answer) is None:
-                continue
-            if len(running.text) == running.length and place.held >= running.length - 1:
-                finished.setdefault(running, LENGTH)
-            if running in finished:
-                self._leave(place)
+    def postprocess(self, output: SchedulerOutput, sampled: Iterable[int]) -> dict[Sequence, str]:
+        """Appends the tokens sampled for the rows that extend a sequence. Returns the finished sequences, with ``stop`` or ``length``."""
+        for number, position, _ in output.rows:
+            self._slots[number].num_computed_tokens = position + 1
+        finished: dict[Sequence, str] = {}
+        for seq, token in zip([row.seq for row in output.logits if row.extends], sampled, strict=True):
+            seq.token_ids.append(token)
+            if token in seq.stop_token_ids:
+                finished[seq] = STOP
+        for seq, slot in self.running.items():
+            if len(seq.token_ids) == seq.max_len and slot.num_computed_tokens >= seq.max_len - 1:
+                finished.setdefault(seq, LENGTH)
+            if seq in finished:
+                self._release(slot)
         return finished
 
-    # --- memory ------------------------------------------------------------------------------------------------
+    # --- KV memory and prefix caching --------------------------------------------------------------------------
 
-    def _size(self, positions: int) -> int:
-        """Blocks of a cache, which may have room for an eighth more than it holds."""
-        return -(-(positions + positions // 8) // self._block)
+    def _blocks_for(self, num_tokens: int) -> int:
+        """Blocks of a slot with this many tokens. The KV cache may allocate an eighth more than it holds."""
+        return -(-(num_tokens + num_tokens // 8) // self._block_size)
 
-    def _admit(self) -> list[int]:
-        """Begin answers, in their order, for which there is room. Returns the slots whose caches were given up for them."""
-        frees: list[int] = []
-        while self._waiting and self.running < self._at_once:
-            answer = self._waiting[0]
-            blocks = self._size(answer.length - 1)
-            if blocks + sum(slot.blocks for slot in self._slots if slot.answer is not None) > self._blocks:
+    def _admit(self, output: SchedulerOutput) -> None:
+        """Moves sequences from waiting to running, in order, while ``max_num_seqs`` and the KV memory allow."""
+        while self.waiting and len(self.running) < self._max_num_seqs:
+            num_blocks = self._blocks_for(self.waiting[0].max_len - 1)
+            if num_blocks + sum(slot.num_blocks for slot in self.running.values()) > self._num_blocks:
                 break
-            self._waiting.popleft()
-            slot, held = self._room(answer, blocks, frees)
-            slot.answer, slot.text, slot.held, slot.blocks = answer, answer.text, held, blocks
-            answer.cached = held
-        return frees
+            seq = self.waiting.popleft()
+            slot, seq.num_cached_tokens = self._allocate(output, seq, num_blocks)
+            slot.seq, slot.token_ids = seq, seq.token_ids
+            slot.num_computed_tokens, slot.num_blocks = seq.num_cached_tokens, num_blocks
 
-    def _room(self, answer: Answer, blocks: int, frees: list[int]) -> tuple[_Slot, int]:
-        """A slot for an answer, and how much of its text is there already."""
-        idle = [slot for slot in self._slots if slot.answer is None]
-        source = max(idle, key=lambda slot: self._common(slot, answer))
-        common = self._common(source, answer)
-        # The one from which it can go on is given up last.
-        order = sorted(idle, key=lambda slot: (common > 0 and slot is source, slot.used))
-        # A text that continues another one takes its cache over. One that only begins alike gets a copy when its turn comes, and the other one may
-        # be continued, too.
-        target = source if common and source.held - common < self._block else order[0]
-        free = self._blocks - sum(slot.blocks for slot in self._slots) + target.blocks
+    def _release(self, slot: _Slot) -> None:
+        """Ends the slot's sequence. Its keys and values stay, for prefix caching."""
+        slot.seq, slot.token_ids = None, slot.token_ids[: slot.num_computed_tokens]
+        slot.num_blocks, slot.released_step = self._blocks_for(slot.num_computed_tokens), self._step
+
+    def _allocate(self, output: SchedulerOutput, seq: Sequence, num_blocks: int) -> tuple[_Slot, int]:
+        """Returns a slot for a sequence, and the length of the prefix that is cached in it. Evicts the least recently used slots."""
+        idle = [slot for slot in self._slots.values() if slot.seq is None]
+        source = max(idle, key=lambda slot: self._cached_prefix(slot, seq))
+        prefix = self._cached_prefix(source, seq)
+        # The slot with the longest cached prefix is evicted last.
+        order = sorted(idle, key=lambda slot: (prefix > 0 and slot is source, slot.released_step))
+        # A sequence that continues another one takes its slot over. One that only shares a prefix gets a copy at its first prefill chunk,
+        # so that the other one can still be continued.
+        target = source if prefix and source.num_computed_tokens - prefix < self._block_size else order[0]
+        free = self._num_blocks - sum(slot.num_blocks for slot in self._slots.values()) + target.num_blocks
         for slot in order:
-            if free >= blocks:
+            if free >= num_blocks:
                 break
             if slot is target:
                 continue
-            free += slot.blocks
-            if slot is source and common:
+            free += slot.num_blocks
+            if slot is source and prefix:
                 slot, target = target, source
-            self._empty(slot, frees)
-        if target is source and common:
-            return target, common
-        self._empty(target, frees)
+            self._evict(output, slot)
+        if target is source and prefix:
+            return target, prefix
+        self._evict(output, target)
         return target, 0
 
     @staticmethod
-    def _empty(slot: _Slot, frees: list[int]) -> None:
-        if slot.held:
-            frees.append(slot.number)
-        slot.text, slot.held, slot.blocks, slot.used = [], 0, 0, 0
+    def _evict(output: SchedulerOutput, slot: _Slot) -> None:
+        if slot.num_computed_tokens:
+            output.frees.append(slot.number)
+        slot.token_ids, slot.num_computed_tokens, slot.num_blocks, slot.released_step = [], 0, 0, 0
 
-    def _borrow(self, slot: _Slot, answer: Answer) -> tuple[int, int, int] | None:
-        """Copy the beginning of a prompt from another slot, if more of it is there."""
-        least = slot.held + _WORTH_A_COPY
-        beginning = answer.text[:least]
-        alike = [other for other in self._slots if other.held >= least and other.text[:least] == beginning]
-        if answer.scored is not None or not alike:
-            return None
-        source = max(alike, key=lambda other: self._common(other, answer))
-        common = self._common(source, answer)
-        if common < least:
-            return None
-        answer.cached += common - slot.held
-        slot.held = common
-        return source.number, slot.number, common
+    def _copy_prefix(self, output: SchedulerOutput, slot: _Slot, seq: Sequence) -> None:
+        """Prefix caching between slots: copies the prompt's prefix from an idle or running slot that has computed more of it."""
+        least = slot.num_computed_tokens + _MIN_COPY_TOKENS
+        start = seq.token_ids[:least]
+        hits = [
+            hit for hit in self._slots.values() if hit.num_computed_tokens >= least and hit.token_ids[:least] == start
+        ]
+        source = max(hits, key=lambda hit: self._cached_prefix(hit, seq), default=None)
+        if source is not None and (prefix := self._cached_prefix(source, seq)) >= least:
+            seq.num_cached_tokens += prefix - slot.num_computed_tokens
+            slot.num_computed_tokens = prefix
+            output.copies.append((source.number, slot.number, prefix))
 
     @staticmethod
-    def _common(slot: _Slot, answer: Answer) -> int:
-        """Number of positions with which both texts begin and that the slot holds. The last one of the prompt is always computed."""
-        if answer.scored is not None:
+    def _cached_prefix(slot: _Slot, seq: Sequence) -> int:
+        """Length of the sequence's prefix that the slot has cached. The prompt's last token is always computed."""
+        if seq.logits_from is not None:
             return 0
-        low, high = 0, min(slot.held, answer.needed - 1)
+        low, high = 0, min(slot.num_computed_tokens, seq.num_needed_tokens - 1)
         while low < high:
             middle = (low + high + 1) // 2
-            if slot.text[low:middle] == answer.text[low:middle]:
+            if slot.token_ids[low:middle] == seq.token_ids[low:middle]:
                 low = middle
             else:
                 high = middle - 1

@@ -45,14 +45,14 @@ def find_kernels(precision: str) -> Kernels:
     half = precision == "fp16"
     for padded, tiled in ((False, False), (True, False), (True, True)) if half else ((True, False),):
         try:
-            if _exact(half, padded, tiled):
-                found = _digest(precision, alone=False, tiled=tiled)
-                return Kernels(precision=precision, alone=False, padded=padded, tiled=tiled, serving_class=found)
+            if _batch_invariant(half, padded, tiled):
+                digest = _digest(precision, alone=False, tiled=tiled)
+                return Kernels(precision=precision, alone=False, padded=padded, tiled=tiled, serving_class=digest)
         except (RuntimeError, AttributeError):
             # Torch was built without the library.
             continue
-    found = _digest(precision, alone=True, tiled=half)
-    return Kernels(precision=precision, alone=True, padded=False, tiled=half, serving_class=found)
+    digest = _digest(precision, alone=True, tiled=half)
+    return Kernels(precision=precision, alone=True, padded=False, tiled=half, serving_class=digest)
 
 
 def _fixed(*shape: int) -> Tensor:
@@ -62,22 +62,22 @@ def _fixed(*shape: int) -> Tensor:
     return (numbers.float() / 2**24 - 0.5).view(shape)
 
 
-def _same(function: Callable[[Tensor], Tensor], x: Tensor, counts: tuple[int, ...]) -> bool:
+def _is_invariant(function: Callable[[Tensor], Tensor], x: Tensor, counts: tuple[int, ...]) -> bool:
     """Whether a row of a result [.., rows, ..] does not depend on the number of rows, nor on its place."""
-    found = [function(x.expand(*x.shape[:-2], count, -1).contiguous()) for count in counts]
-    return all(torch.equal(result, found[0][..., :1, :].expand_as(result)) for result in found)
+    results = [function(x.expand(*x.shape[:-2], count, -1).contiguous()) for count in counts]
+    return all(torch.equal(result, results[0][..., :1, :].expand_as(result)) for result in results)
 
 
-def _exact(half: bool, padded: bool, tiled: bool) -> bool:
+def _batch_invariant(half: bool, padded: bool, tiled: bool) -> bool:
     with torch.inference_mode():
         counts = tuple(rows(count, padded) for count in (1, 2, 4, 5, 7, 8, 16, 33, 130))
         for shape in ((520, 768), (128, 3072)):
-            product = linear(_fixed(*shape), None, half=half, alone=False, tiled=tiled)
-            if not _same(product, _fixed(1, shape[1]), counts):
+            matmul = linear(_fixed(*shape), None, half=half, alone=False, tiled=tiled)
+            if not _is_invariant(matmul, _fixed(1, shape[1]), counts):
                 return False
         counts = (QUERY_ROWS, 2 * QUERY_ROWS, 5 * QUERY_ROWS, QUERY_ROWS_MOST)
         return all(
-            _same(functools.partial(torch.bmm, mat2=_fixed(3, inner, outer)), _fixed(3, 1, inner), counts)
+            _is_invariant(functools.partial(torch.bmm, mat2=_fixed(3, inner, outer)), _fixed(3, 1, inner), counts)
             for inner, outer in ((64, 192), (128, 448), (448, 64), (192, 128))
         )
 
@@ -96,8 +96,8 @@ def _results(half: bool, alone: bool, tiled: bool) -> Iterator[Tensor]:
     x = _fixed(6, 768)
     yield linear(_fixed(520, 768), _fixed(520), half=half, alone=alone, tiled=tiled)(x)
     queries = x.view(6, 12, 64).transpose(0, 1)
-    yield (shares := torch.softmax(queries @ _fixed(12, 64, 192) * 9, -1))
-    yield torch.bmm(shares, _fixed(12, 192, 64))
+    yield (probabilities := torch.softmax(queries @ _fixed(12, 64, 192) * 9, -1))
+    yield torch.bmm(probabilities, _fixed(12, 192, 64))
     yield functional.layer_norm(x, (768,))
     yield functional.rms_norm(x, (768,), None, 1e-6)
     for function in (functional.gelu, functional.silu, torch.tanh, torch.sigmoid):

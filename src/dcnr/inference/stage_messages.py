@@ -13,37 +13,36 @@ from torch import Tensor
 
 from dcnr.compute.backend import view
 from dcnr.ids import VNodeId
-from dcnr.inference.engine import Work
-from dcnr.inference.logits import Chosen, Question
+from dcnr.inference.decoder import Value
+from dcnr.inference.logits import Sampled, TokenQuery
+from dcnr.inference.model_runner import Batch
 from dcnr.protocol.inference import Sampling, TokenLogprobs
 
-Value = tuple[VNodeId, int]
-"""An output slot of a VNode."""
-_LENGTH = 8
+_LENGTH_BYTES = 8
 
 
-def pack_work(group: int, work: Work, values: Mapping[Value, Tensor]) -> bytes:
-    """``group``: of answers. Each has one step on its way."""
+def pack_batch(engine: int, batch: Batch, values: Mapping[Value, Tensor]) -> bytes:
+    """``engine``: of answers. Each has one step on its way."""
     head: dict[str, Any] = {
-        "group": group,
-        "work": asdict(work),
+        "group": engine,
+        "work": asdict(batch),
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
-    for question in head["work"]["questions"]:
-        if not question["suppressed"]:  # Version 0.2.0 does not know the field.
-            del question["suppressed"]
+    for query in head["work"]["questions"]:
+        if not query["suppressed"]:  # Version 0.2.0 does not know the field.
+            del query["suppressed"]
     text = json.dumps(head, separators=(",", ":")).encode()
     return b"".join(
-        (len(text).to_bytes(_LENGTH, "little"), text, *(view(value.contiguous()) for value in values.values()))
+        (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(view(value.contiguous()) for value in values.values()))
     )
 
 
-def unpack_work(data: bytes) -> tuple[int, Work, dict[Value, Tensor]]:
-    at = _LENGTH + int.from_bytes(data[:_LENGTH], "little")
-    head = json.loads(data[_LENGTH:at])
-    work = head["work"]
-    work["questions"] = [
-        Question(**(question | {"sampling": Sampling(**question["sampling"])})) for question in work["questions"]
+def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, Tensor]]:
+    at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
+    head = json.loads(data[_LENGTH_BYTES:at])
+    batch = head["work"]
+    batch["questions"] = [
+        TokenQuery(**(query | {"sampling": Sampling(**query["sampling"])})) for query in batch["questions"]
     ]
     values = {}
     for vnode, slot, *shape in head["values"]:
@@ -52,18 +51,18 @@ def unpack_work(data: bytes) -> tuple[int, Work, dict[Value, Tensor]]:
         view(value)[:] = data[at : at + size]
         values[VNodeId(vnode), slot] = value
         at += size
-    return head["group"], Work(**work), values
+    return head["group"], Batch(**batch), values
 
 
-def pack_chosen(group: int, chosen: Sequence[Chosen]) -> bytes:
-    found = [(token, None if score is None else asdict(score)) for token, score in chosen]
-    return json.dumps([group, found], separators=(",", ":")).encode()
+def pack_sampled(engine: int, sampled: Sequence[Sampled]) -> bytes:
+    scored = [(token, None if score is None else asdict(score)) for token, score in sampled]
+    return json.dumps([engine, scored], separators=(",", ":")).encode()
 
 
-def unpack_chosen(data: bytes) -> tuple[int, list[Chosen]]:
-    group, found = json.loads(data)
-    return group, [(token, None if score is None else _score(score)) for token, score in found]
+def unpack_sampled(data: bytes) -> tuple[int, list[Sampled]]:
+    engine, scored = json.loads(data)
+    return engine, [(token, None if score is None else _score(score)) for token, score in scored]
 
 
-def _score(found: dict[str, object]) -> TokenLogprobs:
-    return TokenLogprobs(**{name: tuple(value) if isinstance(value, list) else value for name, value in found.items()})  # type: ignore[arg-type]
+def _score(scored: dict[str, object]) -> TokenLogprobs:
+    return TokenLogprobs(**{name: tuple(value) if isinstance(value, list) else value for name, value in scored.items()})  # type: ignore[arg-type]

@@ -193,10 +193,9 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     from dcnr.compute import environment
 
     environment.prepare(threads)
-    from dcnr.inference.engine import Engine, compute
-    from dcnr.inference.logits import choose
+    from dcnr.inference.engine import Engine
+    from dcnr.inference.model_runner import load
     from dcnr.inference.serving_class import find_kernels
-    from dcnr.roles.serving import load
 
     answer, found = evidence.answer, find_kernels(evidence.precision).serving_class
     if found != answer.serving_class:
@@ -217,20 +216,18 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
         model = load(analyse(from_canonical_json(evidence.definition)), request)
     engine = Engine(
         slots=range(1),
-        positions=model.positions,
+        kv_tokens=model.kv_tokens,
         context=model.decoder.context,
         limits=replace(LIMITS, max_num_seqs=1),
     )
     try:
-        check_question(ask, engine.context, model.read, LIMITS)
+        check_question(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
     except UsageError as error:
         raise ComputeError(f"the answer cannot be computed: {error}") from error
     tokens: list[int] = []
-    engine.ask(0, ask, again=len(answer.tokens))
+    engine.add_request(0, ask, resample=len(answer.tokens))
     while engine.ready:
-        work = engine.begin()
-        chosen = choose(compute(model.decoder, work)[0], work.questions, model.vocabulary)
-        tokens += (token for _, part in engine.finish(chosen) for token in part.tokens)
+        tokens += (token for _, part in engine.step(model)[1] for token in part.tokens)
     return {"serving_class": found, "tokens": tokens}
 
 

@@ -195,7 +195,7 @@ class Own:
         rows = [(0, position, token) for position, token in enumerate(text)]
         for first in range(0, len(rows), CHUNK):
             part = rows[first : first + CHUNK]
-            self._decoder.step(part, wanted=[len(part) - 1] if first + CHUNK >= len(rows) else [])
+            self._decoder.step(part, logits_rows=[len(part) - 1] if first + CHUNK >= len(rows) else [])
 
     def write(self, text: list[int], count: int) -> list[float]:
         for slot in range(1, count):

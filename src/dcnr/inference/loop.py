@@ -1,0 +1,225 @@
+"""The main loop of a serving process: reads requests from the PNode, steps the engine, and writes outputs and keepalives.
+
+If a model is split into pipeline stages, the first stage schedules and the last one samples. There is then one engine per stage, each with
+its own requests and at most one step in flight, so that all stages compute at the same time.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from queue import Empty
+from typing import Any, NamedTuple
+
+from dcnr.config import LIMITS
+from dcnr.errors import Unavailable
+from dcnr.inference.engine import Engine, Outputs
+from dcnr.inference.model_runner import KV_SLOTS, Batch, ModelRunner
+from dcnr.inference.pipes import Pipes
+from dcnr.inference.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
+from dcnr.protocol.inference import LENGTH, Answered, Ask
+from dcnr.runtime import frames
+from dcnr.trust.responses import ResponseReceipt
+
+_MIN_PREFILL_TOKENS = 8
+"""Least token budget of a step, however slow the machine is or may be."""
+_LOAD_REPORT_S = 0.25
+"""Least interval at which the numbers of running and waiting requests are reported to the PNode."""
+_SMOOTHING = 0.1
+"""Weight of the newest step in the moving average of the decode speed."""
+
+
+class Codec(NamedTuple):
+    """The encoding of requests and response chunks, which the PNode passes on unchanged."""
+
+    decode: Callable[[bytes], Ask]
+    encode: Callable[[Answered], bytes]
+
+
+def _ready_state(runner: ModelRunner) -> dict[str, Any]:
+    return {"serving_class": runner.decoder.kernels.serving_class, "slots": LIMITS.max_num_seqs}
+
+
+def run_later_stage(runner: ModelRunner, pipes: Pipes) -> None:
+    """The loop of a pipeline stage after the first: runs each batch, and passes on its activations or, at the end, the sampled tokens."""
+    pipes.report(_ready_state(runner))
+    while True:
+        kind, _, data = pipes.inbox.get()
+        if kind == frames.ALIVE:
+            pipes.send(frames.ALIVE, flush=True)
+            continue
+        engine, batch, values = unpack_batch(data)
+        outputs = runner.forward(batch, [values[key] for key in runner.decoder.entering])
+        if runner.stage + 1 == runner.stages:
+            data = pack_sampled(engine, runner.sample(batch, outputs))
+        else:
+            values |= zip(runner.decoder.leaving, outputs, strict=True)
+            data = pack_batch(engine, batch, {key: value for key, value in values.items() if key in runner.passed_on})
+        pipes.send(frames.PART, (runner.stage + 1) % runner.stages, data, flush=True)
+
+
+class EngineLoop:
+    """The loop of the process that receives the requests: it has the whole model, or the first pipeline stage."""
+
+    def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec) -> None:
+        self._runner, self._pipes, self._codec = runner, pipes, codec
+        kv_tokens, slots = runner.kv_tokens // runner.stages, KV_SLOTS // runner.stages
+        frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
+        limits = replace(
+            LIMITS,
+            prefill_token_budget=min(LIMITS.prefill_token_budget, frame_tokens),
+            mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, frame_tokens),
+        )
+        self._engines = [
+            Engine(
+                slots=range(first, first + slots), kv_tokens=kv_tokens, context=runner.decoder.context, limits=limits
+            )
+            for first in range(0, runner.stages * slots, slots)
+        ]
+        self._in_flight: dict[int, tuple[Batch, float]] = {}
+        """Batches that later stages are computing, with their start times, by the index of their engine."""
+        self._decode_per_s = self._prefill_per_s = 0.0 if runner.stages > 1 else self._measure_decode()
+        """Tokens per second: of one decoding sequence, and of prefill, which is faster."""
+        self._load, self._load_reported_at = (0, 0), 0.0
+        self._sent_at: dict[int, float] = {}
+        """Per open request, the monotonic time of its arrival or its newest output."""
+        self._progress_at = time.monotonic()
+        """Monotonic time at which the loop last finished a step or a wait."""
+        self._audits: set[int] = set()
+        """Ids of the requests that resample the response of another PNode."""
+
+    def run(self) -> None:
+        sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
+        self._pipes.report(_ready_state(self._runner) | sizes | {"tokens_per_s": self._decode_per_s})
+        stopped = threading.Event()
+        threading.Thread(target=self._keep_alive, args=(stopped,), name="keepalives", daemon=True).start()
+        try:
+            while True:
+                self._receive()
+                for index, engine in enumerate(self._engines):
+                    if engine.ready:
+                        self._step(index, engine)
+                        self._progress_at = time.monotonic()
+                self._check()
+                self._pipes.out.flush()
+        finally:
+            stopped.set()
+
+    def _receive(self) -> None:
+        """Handles all frames that have arrived, and waits for more while no engine is ready."""
+        inbox = self._pipes.inbox
+        while not inbox.empty() or not any(engine.ready for engine in self._engines):
+            if not any(engine.requests for engine in self._engines):
+                self._report_load(at_once=True)
+            try:
+                frame = inbox.get(timeout=LIMITS.response_keepalive_s if self._in_flight else None)
+            except Empty:
+                self._progress_at = time.monotonic()
+                self._check()
+                self._pipes.out.flush()
+                continue
+            self._progress_at = time.monotonic()
+            self._handle(*frame)
+
+    def _handle(self, kind: int, id: int, data: bytes) -> None:
+        if kind == frames.ALIVE:  # The PNode's watchdog asks. Only the thread that computes may echo it.
+            self._check()
+            self._pipes.send(frames.ALIVE, flush=True)
+        elif kind == frames.PART:
+            index, sampled = unpack_sampled(data)
+            self._record_speed(*self._in_flight.pop(index))
+            self._send(self._engines[index].postprocess(sampled))
+        elif kind == frames.END:
+            for engine in self._engines:
+                engine.abort_request(id)
+            self._forget(id)
+        else:
+            self._sent_at[id] = time.monotonic()
+            engine = min(self._engines, key=lambda engine: len(engine.requests))
+            if kind == frames.AGAIN:
+                self._audits.add(id)
+                receipt = ResponseReceipt.from_bytes(data)
+                engine.add_request(id, receipt.question, resample=len(receipt.tokens))
+            elif not engine.add_request(id, self._codec.decode(data)):
+                self._send([(id, Answered(finish=LENGTH))])
+
+    def _step(self, index: int, engine: Engine) -> None:
+        runner, started_at = self._runner, time.perf_counter()
+        max_prefill_tokens = max(_MIN_PREFILL_TOKENS, int(LIMITS.prefill_step_s * self._prefill_per_s))
+        if runner.stages == 1:
+            batch, outputs = engine.step(runner, max_prefill_tokens)
+            self._record_speed(batch, started_at)
+            self._send(outputs)
+        else:  # The step is post-processed when the last stage sends the sampled tokens.
+            batch = engine.schedule(max_prefill_tokens)
+            values = dict(zip(runner.decoder.leaving, runner.forward(batch), strict=True))
+            self._in_flight[index] = batch, started_at
+            self._pipes.send(frames.PART, 1, pack_batch(index, batch, values))
+
+    def _send(self, outputs: Outputs) -> None:
+        for id, chunk in outputs:
+            if id not in self._sent_at:
+                continue  # The request was aborted.
+            if id in self._audits:
+                self._pipes.send(frames.AGAIN, id, json.dumps(chunk.tokens).encode())
+            else:
+                self._pipes.send(frames.DATA, id, self._codec.encode(chunk))
+            self._sent_at[id] = time.monotonic()
+            if chunk.finish:
+                self._pipes.send(frames.END, id)
+                self._forget(id)
+
+    def _forget(self, id: int) -> None:
+        self._sent_at.pop(id, None)
+        self._audits.discard(id)
+
+    # --- speed, load and liveness ------------------------------------------------------------------------------
+
+    def _measure_decode(self) -> float:
+        """Returns the tokens per second of one decoding sequence."""
+        decoder, count = self._runner.decoder, min(6, self._runner.decoder.context)
+        decoder.step([(0, 0, 0)])  # The first step allocates memory.
+        started_at = time.perf_counter()
+        for position in range(count):
+            decoder.step([(0, position, 0)])
+        decoder.free(0)
+        return count / (time.perf_counter() - started_at)
+
+    def _record_speed(self, batch: Batch, started_at: float) -> None:
+        steps_per_s = 1 / (time.perf_counter() - started_at)
+        if len(batch.rows) > sum(query.known < 0 for query in batch.questions):
+            self._prefill_per_s = len(batch.rows) * steps_per_s
+        else:  # A pure decode step.
+            self._decode_per_s += (_SMOOTHING if self._decode_per_s else 1) * (steps_per_s - self._decode_per_s)
+
+    def _keep_alive(self, stopped: threading.Event) -> None:
+        """Runs in its own thread, because a step can take long while others use the processor, for example to load newer weights."""
+        while not stopped.wait(LIMITS.response_keepalive_s):
+            self._send_keepalives()
+
+    def _send_keepalives(self) -> None:
+        """Sends an empty chunk for each request that has been silent, unless the loop hangs."""
+        now = time.monotonic()
+        if now - self._progress_at < LIMITS.engine_step_s:
+            for id, at in list(self._sent_at.items()):
+                if now - at >= LIMITS.response_keepalive_s:
+                    self._pipes.send(frames.DATA, id)
+            self._pipes.out.flush()
+
+    def _check(self) -> None:
+        """Reports the load. Raises :class:`Unavailable` if a batch is overdue from a later stage, even while other engines progress."""
+        oldest = min((started_at for _, started_at in self._in_flight.values()), default=math.inf)
+        if time.perf_counter() - oldest > LIMITS.stage_silence_s:
+            raise Unavailable("a PNode with another pipeline stage of the model does not answer")
+        self._report_load()
+
+    def _report_load(self, *, at_once: bool = False) -> None:
+        schedulers, now = [engine.scheduler for engine in self._engines], time.monotonic()
+        load = sum(len(each.running) for each in schedulers), sum(len(each.waiting) for each in schedulers)
+        if load != self._load and (at_once or now - self._load_reported_at > _LOAD_REPORT_S):
+            self._load, self._load_reported_at = load, now
+            self._pipes.report({"tokens_per_s": self._decode_per_s, "open": load[0], "waiting": load[1]})
