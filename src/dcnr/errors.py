@@ -1,19 +1,19 @@
-"""The one tree of errors.
+"""The exception hierarchy. Bugs of DCNR itself are assertions, not one of these.
 
 ::
 
     DCNRError
     ├── UsageError               wrong option, wrong call (the command line exits with 2)
     │   ├── ConfigError          an unknown or malformed setting
-    │   ├── UnknownName          an unknown network, session or dataset
+    │   ├── UnknownName          an unknown model, session or dataset
     │   └── NotInThisVersion     a value that is reserved for a later version
-    ├── InvalidNetwork           a network file or graph with errors; lists all of them
-    ├── InvalidData              an invalid dataset, or rows that do not fit the network
+    ├── InvalidNetwork           a model file or graph with errors; lists all of them
+    ├── InvalidData              an invalid dataset, or examples that do not fit the model
     ├── Unavailable              the request is valid, but something that it needs is missing
     │   ├── Unreachable          no orchestrator answers at the address
     │   ├── AddressInUse         the port is in use
     │   ├── NotOwner             another orchestrator owns the session; says where it is
-    │   └── NoCapacity           the connected PNodes cannot hold the network; says how much is missing
+    │   └── NoCapacity           the connected PNodes cannot hold the model; says how much is missing
     ├── StoreError               the object store
     │   ├── AlreadyExists        an object of that name exists and must not be replaced
     │   ├── NotFound             no such object
@@ -25,11 +25,9 @@
     │   └── WireError            a frame or chunk that is malformed
     ├── Refused                  the peer refuses the request and says why
     │   ├── NotAdmitted          the community does not let this machine join
-    │   └── OldStart             the peer knows a later start of this process
+    │   └── OldStart             the peer knows a later incarnation of this process
     ├── ComputeError             a kernel failed or produced something unusable
     └── SessionFailed            a training session failed
-
-Bugs of DCNR itself are assertions, not one of these.
 """
 
 from __future__ import annotations
@@ -42,10 +40,8 @@ class DCNRError(Exception):
 
 
 class UsageError(DCNRError):
-    """The request is invalid, whatever the state of the network.
-
-    ``argument`` is the argument of the Python API with which the message begins; the command line shows its option instead.
-    """
+    """The request is invalid, whatever the state of the network. ``argument`` is the argument of the Python API with which the message
+    begins; the command line shows its option instead."""
 
     def __init__(self, message: str, *, argument: str = "") -> None:
         super().__init__(message)
@@ -57,7 +53,7 @@ class ConfigError(UsageError):
 
 
 class UnknownName(UsageError):
-    """No network, session or dataset has this name or id."""
+    """No model, session or dataset has this name or id."""
 
 
 class NotInThisVersion(UsageError):
@@ -65,7 +61,7 @@ class NotInThisVersion(UsageError):
 
 
 class InvalidNetwork(DCNRError):
-    """The network has errors. ``problems`` lists all of them."""
+    """The model has errors. ``problems`` lists all of them."""
 
     def __init__(self, problems: Sequence[str]) -> None:
         super().__init__("\n".join(problems))
@@ -73,7 +69,7 @@ class InvalidNetwork(DCNRError):
 
 
 class InvalidData(DCNRError):
-    """The dataset is invalid, or its rows do not fit the network."""
+    """The dataset is invalid, or its examples do not fit the model."""
 
 
 class Unavailable(DCNRError):
@@ -93,7 +89,7 @@ class NotOwner(Unavailable):
 
 
 class NoCapacity(Unavailable):
-    """The connected PNodes cannot hold the network."""
+    """The connected PNodes cannot hold the model."""
 
 
 class StoreError(DCNRError):
@@ -105,7 +101,7 @@ class AlreadyExists(StoreError):
 
 
 class NotFound(StoreError):
-    """No such object."""
+    """The store has no object with this key."""
 
 
 class CorruptObject(StoreError):
@@ -141,8 +137,8 @@ class NotAdmitted(Refused):
 
 
 class OldStart(Refused):
-    """The peer knows a later start of this process, whose home was probably restored from a backup. ``known``: the number of that
-    start, with which the message ends (0 = it does not)."""
+    """The peer knows a later incarnation of this process, whose home was probably restored from a backup. ``known``: the boot counter of
+    that incarnation, parsed from the end of the message (0 = it is not there)."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message)

@@ -11,19 +11,17 @@ from dataclasses import dataclass
 from typing import NewType
 
 PeerId = NewType("PeerId", str)
-"""A process of the network, PNode or orchestrator: 40 hexadecimal characters that follow from its key
-(:mod:`dcnr.membership.identity`). Homes of the first release have 32 random ones."""
+"""Id of a PNode or orchestrator: 40 hexadecimal characters derived from its key, or 32 random ones in homes of the first release."""
 VNodeId = NewType("VNodeId", str)
-"""The id of a node in the network file."""
+"""The id of a node in the model file."""
 NetworkId = NewType("NetworkId", str)
-"""sha256 of a network's definition, in hexadecimal."""
+"""sha256 of a model's definition, in hexadecimal."""
 DatasetId = NewType("DatasetId", str)
 """sha256 of a dataset's manifest, in hexadecimal."""
 SessionId = NewType("SessionId", str)
-"""A training run, or, with the prefix ``serve-``, a set of read-only serving instances, or, with ``audit-``, some steps of a run
-that are computed again."""
+"""Id of a training run; with the prefix ``serve-``, of read-only serving instances; with ``audit-``, of recomputed steps of a run."""
 Sha256 = NewType("Sha256", str)
-"""64 hexadecimal characters."""
+"""A SHA-256 digest as 64 hexadecimal characters."""
 LogIndex = NewType("LogIndex", int)
 """Position of an entry in a session's log, from 1."""
 Epoch = NewType("Epoch", int)
@@ -35,17 +33,14 @@ SERVING, AUDIT = "serve-", "audit-"
 
 
 def is_temporary(session: str) -> bool:
-    """Whether it has no log of its own: serving instances and audits."""
+    """Whether a session has no log of its own, as serving instances and audits do not."""
     return session.startswith((SERVING, AUDIT))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class Incarnation:
-    """One start of a process.
-
-    A higher ``boot`` of a known peer means that the older process has ended and lost everything in its memory. A lower one
-    is refused. ``nonce`` (32 hexadecimal characters) distinguishes copies of one home.
-    """
+    """One start of a process. A higher ``boot`` of a known peer means that the older process has ended and lost everything in its memory; a
+    lower one is refused. ``nonce`` (32 hexadecimal characters) distinguishes copies of one home."""
 
     boot: int
     nonce: str

@@ -1,1 +1,1 @@
-"""Which peers are alive."""
+"""Identity and authorization of peers, gossip and failure detection, reachability, and an orchestrator's roster of PNodes."""

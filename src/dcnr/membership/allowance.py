@@ -1,4 +1,4 @@
-"""How many messages a peer may send: so many per second, and more for a short time (a token bucket)."""
+"""Token buckets that rate-limit the messages of peers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import OrderedDict
 
 
 class Allowance:
-    """``burst``: messages that may come at once after a silence."""
+    """A token bucket that refills by ``per_s`` a second and holds at most ``burst``."""
 
     __slots__ = ("_at", "_burst", "_left", "_per_s")
 
@@ -17,7 +17,7 @@ class Allowance:
         self._at = now
 
     def take(self, now: float, cost: float = 1.0) -> bool:
-        """Count a message, or what costs as much as ``cost`` of them. Returns whether it was allowed."""
+        """Take ``cost`` tokens, one for an ordinary message. Returns whether there were enough."""
         self._left = min(self._burst, self._left + (now - self._at) * self._per_s)
         self._at = now
         if self._left < cost:
@@ -27,7 +27,7 @@ class Allowance:
 
 
 class Allowances:
-    """Those of many callers. Only the newest ``most`` are kept."""
+    """One token bucket per caller. Only the ``most`` recently used ones are kept."""
 
     def __init__(self, per_s: float, burst: float, most: int = 10_000) -> None:
         self._per_s = per_s

@@ -1,4 +1,4 @@
-"""What a process knows of its community, and what follows from it: who others are, and who may do what.
+"""Authentication and authorization in a community.
 
 Everybody has a key. The charter names those of orchestrators, producers, governors and operators. Others belong to the community by an
 *admission*, the signed statement of an orchestrator. Who was excluded is known from the orchestrators (``CommunityNews``).
@@ -31,10 +31,10 @@ ADMISSION = "admission"
 PROOF = "proof"
 ORCHESTRATOR, PRODUCER, GOVERNOR, OPERATOR, MEMBER = "orchestrator", "producer", "governor", "operator", "member"
 LOCAL = frozenset({PRODUCER, GOVERNOR, MEMBER})
-"""What a command on the orchestrator's own machine may do."""
+"""The roles of a command that runs on the orchestrator's own machine."""
 
 NO_COMMUNITY = "this network has no community: start its orchestrator with --listen and an address that others reach, or with --charter, and without --insecure"
-"""Why an orchestrator refuses a call that is about the community."""
+"""Error text of an orchestrator without a community for a call that needs one."""
 
 MEMBER_CALLS = frozenset(
     {
@@ -57,12 +57,12 @@ MEMBER_CALLS = frozenset(
     | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
 )
 _GOVERNORS = frozenset({"CreateInvite", "RevokeInvite", "ListInvites", "BlockPeer", "PublishCharter"})
-"""Calls by name. All others are for producers."""
+"""RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """Who makes a call, and what that one may do. ``peer`` is empty for a command on this machine."""
+    """The authenticated caller of an RPC, with its roles. ``peer`` is empty for a command on this machine."""
 
     peer: PeerId
     key: bytes
@@ -83,7 +83,7 @@ class Admission:
 
     @staticmethod
     def from_bytes(data: bytes) -> Admission:
-        """Raises :class:`ProtocolError` if it is malformed."""
+        """Parse an admission. Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
             texts = {name: value[name] for name in ("community", "peer", "key", "invite")}
@@ -95,7 +95,7 @@ class Admission:
 
 
 class Community:
-    """See the module's docstring. ``charters`` has at least the first charter."""
+    """A process's knowledge of its community: charters (at least the first) and exclusions. It authenticates and authorizes peers."""
 
     def __init__(self, charters: Charters, verify: Verify) -> None:
         self.charters = charters
@@ -110,7 +110,7 @@ class Community:
         self.changes = 0
         """Counts changes of the charter and of the exclusions."""
         self.operator: str | None = None
-        """Of a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
+        """On a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
 
     @property
     def id(self) -> str:
@@ -122,20 +122,20 @@ class Community:
 
     @property
     def orchestrators(self) -> frozenset[str]:
-        """The keys of its orchestrators; none as long as no charter is known."""
+        """The keys of the community's orchestrators; none as long as no charter is known."""
         return frozenset(self.charter.orchestrators) if self.charters.versions else frozenset()
 
     # --- who others are -------------------------------------------------------------------------------------
 
     def record(self, signed: m.Signed) -> PeerRecord:
-        """What a peer says of itself. Raises :class:`ProtocolError` if it is invalid, or of another community."""
+        """Verify and parse a peer record. Raises :class:`ProtocolError` if it is invalid, or of another community."""
         record = read_record(signed, self.verify)
         if record.community != self.id:
             raise ProtocolError(f"{record.role} {record.peer} belongs to another community, {record.community[:12]}")
         return record
 
     def roles(self, peer: PeerId, key: bytes, admissions: Iterable[m.Signed]) -> frozenset[str]:
-        """What a peer is in this community; empty = a stranger, or one that was excluded."""
+        """Returns the roles of a peer in this community; empty = a non-member, or one that was excluded."""
         if peer in self.blocked or not may_have(peer, key):
             return frozenset()
         charter, name = self.charter, key.hex()
@@ -155,8 +155,7 @@ class Community:
         return found == (self.id, peer, key) and admission.invite not in self.revoked
 
     def server(self, introduced: m.Introduced, certificate: Sha256) -> PeerRecord:
-        """Who answers on a connection with this certificate. Raises :class:`Refused` if it does not belong to the community,
-        and :class:`ProtocolError`."""
+        """Authenticate the server with this certificate. Raises :class:`Refused` for a non-member, and :class:`ProtocolError`."""
         record = read_record(introduced.record, self.verify)
         if record.certificate != certificate:
             raise Refused(
@@ -178,8 +177,7 @@ class Community:
             )
 
     def caller(self, proof: m.Proof, certificate: Sha256) -> Caller:
-        """Who calls a server with this certificate. Raises :class:`ProtocolError`, and :class:`Refused` for one that was
-        excluded."""
+        """Authenticate a caller of the server with this certificate. Raises :class:`ProtocolError`; :class:`Refused` if it is excluded."""
         signed = proof.proof
         if not is_signed(signed, PROOF, self.verify):
             raise ProtocolError("the signature of the caller is wrong")
@@ -230,7 +228,7 @@ class Community:
             )
 
     def refuses(self, network: str, dataset: str) -> str:
-        """Why the charter does not allow to run this network with these data; '' = it does. An empty ``dataset`` = none."""
+        """Returns why the charter does not allow this model with this dataset (empty = none); '' = it does."""
         charter = self.charter
         if charter.networks is not None and network not in charter.networks:
             return f"the charter of community {self.id[:12]} does not name model {network[:12]}"
@@ -252,11 +250,11 @@ class Community:
         return ""
 
     def has_excluded(self, peer: PeerId, invite: str) -> bool:
-        """``invite``: the one by which it has joined."""
+        """Whether a peer is excluded, itself or by the revocation of the ``invite`` with which it has joined."""
         return peer in self.blocked or invite in self.revoked
 
     def decide(self, data: bytes) -> dict[str, Any]:
-        """Apply the next decision of the orchestrators, and return it. A damaged one is left out: {}."""
+        """Apply the next stored decision about an exclusion or an invite, and return it. A damaged one is skipped: {}."""
         self.decisions += 1
         try:
             value: dict[str, Any] = json.loads(data)
@@ -275,7 +273,7 @@ class Community:
         return value
 
     def hear(self, news: m.CommunityNews) -> None:
-        """What an orchestrator says of the community. Raises :class:`ProtocolError` or :class:`Refused` for a wrong charter."""
+        """Apply an orchestrator's update of charters and exclusions. Raises :class:`ProtocolError` or :class:`Refused` for a wrong charter."""
         if news.operator_known:
             self.operator = news.operator
         blocked, revoked = frozenset(news.blocked), frozenset(news.revoked)
@@ -287,14 +285,14 @@ class Community:
 
 
 COMMUNITY = "community.json"
-"""What a PNode's home remembers of its community."""
+"""File in a PNode's home with the id, orchestrator addresses and charters of its community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Remembered:
     community: str
     addresses: tuple[str, ...]
-    """Of orchestrators."""
+    """Addresses of the community's orchestrators."""
     charters: tuple[bytes, ...]
 
 
@@ -304,7 +302,7 @@ def remembered(community: Community, addresses: Iterable[str]) -> bytes:
 
 
 def recall(data: bytes) -> Remembered:
-    """Raises :class:`ProtocolError` if a home's file is damaged."""
+    """Parse the community file of a home. Raises :class:`ProtocolError` if it is damaged."""
     try:
         value = json.loads(data)
         return Remembered(
@@ -317,7 +315,7 @@ def recall(data: bytes) -> Remembered:
 
 
 ENTRY = "log entry"
-"""The purpose of the signature of a log entry."""
+"""Domain separation tag for the signature of a log entry."""
 
 
 def admit(signer: Signer, community: str, peer: PeerId, key: bytes, invite: str) -> m.Signed:
@@ -326,5 +324,5 @@ def admit(signer: Signer, community: str, peer: PeerId, key: bytes, invite: str)
 
 
 def prove(signer: Signer, community: str, peer: PeerId, certificate: Sha256) -> m.Signed:
-    """Shows the server with this certificate who calls."""
+    """Sign the proof by which ``peer`` authenticates itself to the server with this certificate."""
     return sign(signer, PROOF, json_bytes({"server": certificate, "community": community, "peer": peer}))

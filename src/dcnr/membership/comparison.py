@@ -1,8 +1,5 @@
-"""How orchestrators keep their views of the community equal.
-
-Each counts the changes of its view. In every round it asks another one what has changed there since the last answer, and fetches
-the records that it misses.
-"""
+"""Anti-entropy between orchestrators, which keeps their views of the community equal. Each numbers the changes of its view. In every round
+it asks another one for the changes since the last answer, and fetches the records that it misses."""
 
 from __future__ import annotations
 
@@ -17,21 +14,21 @@ from dcnr.membership.view import Known, View
 from dcnr.protocol import messages as m
 
 RECORDS_MOST = 50
-"""Of one message."""
+"""Most peer records in one message."""
 VERSIONS_MOST = 500
 WAIT_ROUNDS = 5
-"""Most peers bring their records to every orchestrator themselves, before it asks another one for them."""
+"""Rounds before a missing record is fetched from another orchestrator: most peers send theirs to every orchestrator themselves."""
 
 
 class Comparison:
-    """``record``: of this orchestrator."""
+    """One orchestrator's side of the anti-entropy protocol. ``record``: its own peer record."""
 
     def __init__(
         self, *, record: PeerRecord, view: View, contacts: Contacts, probing: Probing, limits: Limits, draws: Draws
     ) -> None:
         self._me = record.peer
         self._name = record.incarnation.nonce
-        """Names this view: the next start of this process has another one."""
+        """Id of this orchestrator's view, which changes when the process restarts."""
         self._view = view
         self._contacts = contacts
         self._probing = probing
@@ -61,7 +58,7 @@ class Comparison:
             self._contacts.send(peer, m.PeerVersions(versions=versions, view=self._name, after=after, until=until))
 
     def compare(self, now: Instant, peer: PeerId, message: m.PeerVersions) -> None:
-        """Another orchestrator has these records."""
+        """Compare the record versions of another orchestrator with this view, and note which records to fetch."""
         view, seen = self._seen.get(peer, ("", 0))
         if message.view and message.after > (seen if message.view == view else 0):
             return  # An answer in between was lost.
@@ -99,7 +96,7 @@ class Comparison:
                 self._contacts.send(peer, m.WantRecords(peers=tuple(wanted[first : first + RECORDS_MOST])))
 
     def learned(self, who: PeerId, source: PeerId) -> None:
-        """``source`` has sent the record of a peer."""
+        """Note that ``source`` has sent the record of ``who``, which need not be fetched any more."""
         if who == source or self._wanted.get(who, ("", 0))[0] == source:
             self._wanted.pop(who, None)
 

@@ -1,9 +1,9 @@
-"""The line to a peer: whether the peer is alive, and how many bytes may be in transfer.
+"""Flow control and liveness of a connection to a peer, without I/O.
 
-Written bytes are queued here, in both operating systems, or in a router. A sign of life must wait until the line has carried all
-of them. So the bytes in transfer are limited to what the line carries in a round trip and ``line_queue_s`` more. Both are measured
-from the receiver's answers, as in BBR (Cardwell et al., "BBR: Congestion-Based Congestion Control", ACM Queue 2016): the bytes
-delivered between sending a chunk and learning of its arrival, divided by that time.
+Written bytes are queued here, in both operating systems, or in a router, and a keepalive waits behind all of them. So the bytes in flight
+are limited to what the connection carries in a round trip and ``line_queue_s`` more. Bandwidth and round trip are measured from
+acknowledgments, as in BBR (Cardwell et al., "BBR: Congestion-Based Congestion Control", ACM Queue 2016): the bytes delivered between
+sending a chunk and its acknowledgment, divided by that time.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from dcnr.membership.liveness import Colour, Pulse
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Asked:
-    """A chunk whose arrival the peer will answer. Offsets count all bytes that were sent on the line."""
+    """A chunk that the peer will acknowledge. Offsets count all bytes that were sent on the connection."""
 
     end: int
     at: Instant
     delivered: int
     """Bytes that were known to have arrived when the chunk was sent."""
     delivered_at: Instant
-    """When that became known."""
+    """Time at which ``delivered`` was last updated before the chunk was sent."""
 
 
 class Line:
-    """One end of a line. ``answers``: the peer sends signs of life and answers chunks. A peer of an older version does neither. It
-    never counts as silent, and the transport limits the bytes in transfer."""
+    """Send window, bandwidth estimate and liveness at one end of a connection. ``answers``: the peer sends keepalives and acknowledgments.
+    A peer of an older version does neither: it never counts as silent, and the transport limits the bytes in flight."""
 
     def __init__(self, limits: Limits, now: Instant, *, answers: bool) -> None:
         self.answers = answers
         self.window_bytes = limits.line_window_least_bytes
-        """Largest number of bytes in transfer."""
+        """The send window: most bytes in flight."""
         self.bytes_per_s = 0.0
         """The last measured speed; 0 = not measured yet."""
         self.saturated = False
-        """Whether chunks have queued on the line at about that speed. Until then, it is only a lower bound."""
+        """Whether chunks have queued at about the measured speed. Until then, ``bytes_per_s`` is only a lower bound."""
         self.round_trip_s = 0.0
         """The shortest measured round trip; 0 = none yet."""
         self._limits = limits
@@ -51,24 +51,24 @@ class Line:
         self._delivered_at = now
         self._asked: deque[_Asked] = deque()
         self._full_at = -1
-        """Bytes that had been sent when the limit was last reached."""
+        """Bytes that had been sent when the window was last full."""
         self._waited = 0
-        """How many more of the recent chunks have waited on the line than not."""
+        """Surplus of recent chunks with a queueing delay over those without one."""
         self._question = 0
         self._asked_at = Instant(now - limits.round_trip_interval_s)
 
     # --- liveness ----------------------------------------------------------------------------------------
 
     def heard(self, now: Instant) -> None:
-        """Called when anything has arrived from the peer."""
+        """Record that anything has arrived from the peer."""
         self._pulse.heard(now, self._limits)
 
     def wrote(self, now: Instant) -> None:
-        """Called when something was written, which is a sign of life for the peer."""
+        """Record a write, which serves as a keepalive for the peer."""
         self._wrote_at = now
 
     def look(self, now: Instant) -> tuple[bool, str]:
-        """Call this every ``heartbeat_interval_s``. Returns whether a sign of life is due, and why the peer counts as lost, or ''."""
+        """Returns whether a keepalive is due, and why the peer counts as lost, or ''. Call it every ``heartbeat_interval_s``."""
         interval_s = self._limits.heartbeat_interval_s
         gap_s, self._looked_at = now - self._looked_at, now
         if gap_s > 2 * interval_s:
@@ -82,19 +82,19 @@ class Line:
     # --- round trips ---------------------------------------------------------------------------------------
 
     def question(self, now: Instant) -> int:
-        """A number that the peer shall repeat at once; 0 = the last one is not old yet."""
+        """Returns the number of a new ping, which the peer echoes at once; 0 = none is due."""
         if not self.answers or now - self._asked_at < self._limits.round_trip_interval_s:
             return 0
         self._asked_at, self._question = now, self._question + 1
         return self._question
 
     def answered(self, now: Instant, question: int) -> None:
-        """The peer has repeated a number."""
+        """Record the echo of a ping as a round-trip sample."""
         if question == self._question:
             took_s = now - self._asked_at
             self.round_trip_s = min(self.round_trip_s or took_s, took_s)
 
-    # --- bytes in transfer ---------------------------------------------------------------------------------
+    # --- bytes in flight -----------------------------------------------------------------------------------
 
     @property
     def piece_bytes(self) -> int:
@@ -104,19 +104,18 @@ class Line:
         return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)
 
     def has_room(self) -> bool:
-        """Whether another piece may be sent. If not, it may be sent after an answer."""
+        """Whether the window has room for another piece. If not, an acknowledgment makes room."""
         on_its_way = self._sent - self._delivered
-        # If no answer is due, the next piece requests one, because the window may have shrunk since the last one.
+        # If no acknowledgment is due, the next piece requests one, because the window may have shrunk since the last one.
         if not self.answers or not self._asked or on_its_way + self.piece_bytes <= self.window_bytes:
             return True
         self._full_at = self._sent
         return False
 
     def sent(self, now: Instant, size: int, *, ask: bool = True) -> bool:
-        """Called when a piece of ``size`` bytes is sent. Returns whether the peer should answer it, which it need not do without
-        ``ask``."""
+        """Record a sent piece of ``size`` bytes. Returns whether the peer should acknowledge it, which is never so without ``ask``."""
         if self._sent == self._delivered:
-            self._delivered_at = now  # The line was idle, which does not mean that it is slow.
+            self._delivered_at = now  # The connection was idle, which does not mean that it is slow.
         self._sent += size
         if not (self.answers and ask):
             return False
@@ -127,13 +126,13 @@ class Line:
         return True
 
     def lost(self, size: int) -> None:
-        """The arrival of so many bytes will never be answered. They say nothing of the speed."""
+        """Record that ``size`` bytes will never be acknowledged. They say nothing of the speed."""
         if size > 0:
             self._sent = max(self._sent - size, self._delivered)
             self._asked.clear()
 
     def arrived(self, now: Instant, total: int) -> None:
-        """The peer has read ``total`` bytes of pieces since the start of the line."""
+        """Process an acknowledgment of ``total`` bytes since the start of the connection, and update the estimates and the window."""
         if total <= self._delivered:
             return
         self._delivered, self._delivered_at = min(total, self._sent), now
@@ -148,10 +147,10 @@ class Line:
         if rate > self.bytes_per_s:
             self.bytes_per_s = rate
         elif self._full_at >= newest.end:
-            # With little traffic the measurement does not show the speed of the line, so only a full line can become slower. This
-            # is applied slowly, because answers also wait behind the peer's own data.
+            # An application-limited sample does not show the bandwidth, so only a full window can lower the estimate. It falls slowly,
+            # because acknowledgments also wait behind the peer's own data.
             self.bytes_per_s += (rate - self.bytes_per_s) / 8
-        # A busy processor delays answers too, but then the rate is far below the best one.
+        # A busy CPU delays acknowledgments too, but then the rate is far below the best one.
         late = took_s - self.round_trip_s >= max(self._limits.line_waited_s, self.round_trip_s / 2)
         self._waited = max(0, self._waited + (1 if late and 3 * rate >= self.bytes_per_s else -1))
         self.saturated |= self._waited >= self._limits.line_waited_chunks
@@ -161,10 +160,10 @@ class Line:
 
 
 class Pieces:
-    """Sizes of the messages of a download, for which the sender gets no answers.
+    """Chooses the message sizes of a download without acknowledgments.
 
-    A reader only notices complete messages, so on a slow line they must be small. On a fast line large ones cost less. The speed
-    is known within limits: of the bytes that were written, at most ``download_ahead_bytes`` have not arrived.
+    A reader only notices complete messages, so on a slow connection they must be small. On a fast one large ones cost less. The speed is
+    known within limits: of the bytes that were written, at most ``download_ahead_bytes`` have not arrived.
     """
 
     def __init__(self, limits: Limits, now: Instant) -> None:
@@ -174,7 +173,7 @@ class Pieces:
         self._written = 0
 
     def next_bytes(self, now: Instant) -> int:
-        """The size of the piece that is written now. The line carries it in an eighth of ``line_queue_s``."""
+        """Returns the size of the piece to write now, which the connection carries in an eighth of ``line_queue_s``."""
         limits = self._limits
         took_s, ahead = now - self._since, limits.download_ahead_bytes
         if took_s > 0:

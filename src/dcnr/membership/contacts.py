@@ -19,10 +19,9 @@ from dcnr.protocol import messages as m
 
 FLOODS = "it sends too many messages, or invalid ones"
 EXCLUDED_S = 300.0
-"""For so long, a peer that floods others gets no new link."""
+"""Time for which a peer that exceeds the gossip rate limit gets no new link."""
 PAUSE_ROUNDS, LONG_PAUSE_ROUNDS = 3.0, 8.0
-"""Longest pause between two attempts to open a link, and that after :data:`MANY_ATTEMPTS`. When a network is whole again, everybody
-is linked within ten rounds."""
+"""Longest dial backoff in gossip rounds, before and after :data:`MANY_ATTEMPTS`. A healed network is linked again within ten rounds."""
 MANY_ATTEMPTS = 50
 
 
@@ -32,21 +31,21 @@ class Contact:
 
     orchestrates: bool
     host: str
-    """Its IP address, if that is certain."""
+    """The peer's IP address, if that is certain."""
     since: Instant
     heard_at: Instant
     known: Known | None
-    """Its record."""
+    """The peer's entry in the view, with its signed record."""
     unanswered: int = 0
-    """Probes in a row."""
+    """Number of consecutive probes that the peer has not answered."""
     to_confirm: int = 0
     """Sequence of our record that this orchestrator has not confirmed; 0 = none."""
     told: int = 0
-    """How often it was told."""
+    """Number of times that our record was sent again without a confirmation."""
     tell_in: int = 0
-    """Rounds until it is told again."""
+    """Gossip rounds until our record is sent again."""
     refuted: int = 0
-    """The round in which it was last asked to refute its death."""
+    """The round in which the peer was last asked to refute its death."""
     allowance: Allowance
 
 
@@ -57,8 +56,7 @@ class _Attempts:
 
 
 class Contacts(dict[PeerId, Contact]):
-    """Every linked peer. ``orchestrates``: this peer is an orchestrator. ``emit`` adds an entry to the event log, effects are
-    appended to ``out``."""
+    """The linked peers by id. ``orchestrates``: this peer is an orchestrator. ``emit`` logs an event; effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -71,19 +69,19 @@ class Contacts(dict[PeerId, Contact]):
     ) -> None:
         super().__init__()
         self.orchestrators: dict[PeerId, Contact] = {}
-        """Those of them that are orchestrators."""
+        """The linked peers that are orchestrators."""
         self._orchestrates = orchestrates
         self._limits = limits
         self._draws = draws
         self._emit = emit
         self._out = out
         self._attempts: dict[str, _Attempts] = {}
-        """By peer or address."""
+        """Dial attempts and their backoff, by peer id or address."""
         self._excluded: dict[PeerId, Instant] = {}
         """Peers that have flooded this one, and until when they get no link."""
 
     def up(self, now: Instant, event: LinkUp, known: Known | None) -> Contact | None:
-        """A link is open. Returns ``None`` if it is closed again."""
+        """Add the peer of a new link. Returns ``None``, and closes the link, if the peer is banned for flooding."""
         peer, limits = event.peer, self._limits
         if self._excluded.get(peer, now) > now:
             self._out.append(Close(peer=peer, reason=FLOODS))
@@ -117,7 +115,7 @@ class Contacts(dict[PeerId, Contact]):
         self._out.append(Close(peer=peer, reason=reason))
 
     def affords(self, now: Instant, peer: PeerId, cost: float = 1.0) -> bool:
-        """Whether a message of a peer is handled. One that sends far too many loses its link."""
+        """Charge a message to a peer's rate limit, and return whether to handle it. A peer that exceeds the limit loses its link."""
         contact = self.get(peer)
         if contact is None:
             return False
@@ -151,12 +149,12 @@ class Contacts(dict[PeerId, Contact]):
         return True
 
     def attempts(self, peer: str) -> int:
-        """How often a link was tried in vain."""
+        """Returns the number of failed attempts to open a link to a peer."""
         attempts = self._attempts.get(peer)
         return 0 if attempts is None else attempts.count
 
     def sweep(self, now: Instant) -> None:
-        """Forget what has been irrelevant for long."""
+        """Drop old dial attempts and expired bans."""
         lifetime_s = self._limits.record_lifetime_s
         self._attempts = {key: a for key, a in self._attempts.items() if now - a.next_at < lifetime_s}
         self._excluded = {peer: until for peer, until in self._excluded.items() if until > now}

@@ -1,8 +1,7 @@
-"""Where a peer looks for its community when it has lost it: at the peers that it remembers, and an orchestrator also in the store.
+"""Bootstrap sources for a peer that has lost its community: the peers that it remembers, and for an orchestrator also the store.
 
-A PNode always tries the addresses that it was given, too (:mod:`dcnr.pnode.links`): by an option, a configuration file, an invite, or
-an answer on the local network. The addresses of a single peer are found by a search (:mod:`dcnr.membership.lookup`). Nothing of this
-is trusted: whoever answers has to prove that it belongs to the community.
+A PNode always tries its configured addresses too (:mod:`dcnr.pnode.links`): from an option, a configuration file, an invite, or the LAN. A
+single peer is found by :mod:`dcnr.membership.lookup`. None of this is trusted: whoever answers has to prove its membership.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from dcnr.ids import PeerId
 from dcnr.model.graph import json_bytes
 
 REMEMBERED = "peers.json"
-"""Key in the home."""
+"""File in the home with the peers to dial after a restart."""
 REMEMBERED_MOST = 32
 
 
@@ -30,13 +29,13 @@ class Candidate:
 
 
 class Source(Protocol):
-    """Finds peers of the community in some way. It is asked again and again, as long as the community is out of reach."""
+    """A source of peers to dial. It is polled as long as the community is out of reach."""
 
     def candidates(self) -> Sequence[Candidate]: ...
 
 
 class Remembered:
-    """The peers that this one knew before its last end: the content of :data:`REMEMBERED`. Damaged data counts as none."""
+    """The peers that were known before the last restart, read from :data:`REMEMBERED`. Damaged data counts as none."""
 
     def __init__(self, data: bytes | None) -> None:
         self._candidates: tuple[Candidate, ...] = ()

@@ -1,4 +1,4 @@
-"""Random numbers for machines, which have no randomness of their own."""
+"""Seeded random numbers for state machines, which have no randomness of their own."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ T = TypeVar("T")
 
 
 class Draws:
-    """A counter-based generator: the same seed gives the same numbers."""
+    """A counter-based random number generator: the same seed gives the same numbers."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
         self._count = 0
 
     def word(self) -> int:
-        """64 random bits."""
+        """Returns 64 random bits."""
         self._count += 1
         return int.from_bytes(hashlib.blake2b(f"{self._seed}/{self._count}".encode(), digest_size=8).digest(), "little")
 
     def share(self) -> float:
-        """A number in [0, 1)."""
+        """Returns a uniform random number in [0, 1)."""
         return self.word() / 2**64
 
     def sample(self, values: Sequence[T], count: int) -> list[T]:

@@ -1,19 +1,14 @@
-"""How the peers of a community find each other, and notice who is gone.
+"""The gossip protocol by which the peers of a community find each other and detect failures.
 
-Everybody signs a record of itself and repeats it to every orchestrator until that confirms it. Orchestrators keep a *full view*:
-they compare theirs with each other (:mod:`dcnr.membership.comparison`). A PNode keeps a *partial view*, and links to a few PNodes
-of it, to those whose ids are closest to its own and to random ones. So the community stays connected without orchestrators. Linked
-peers probe each other (:mod:`dcnr.membership.probing`). A record that only third parties bring is a reason to ask its peer, no
-proof that it is alive.
+Every peer signs a record of itself and repeats it to every orchestrator until that confirms it. Orchestrators keep a *full view*, which
+they synchronize (:mod:`dcnr.membership.comparison`). A PNode keeps a *partial view*, and links to a few PNodes of it, the closest by id and
+random ones, so the community stays connected without orchestrators. Linked peers probe each other (:mod:`dcnr.membership.probing`). A
+record that only third parties bring is a reason to ask its peer, no proof that it is alive.
 
-Anybody can sign a record with the address of a stranger. So a peer only names those to others whose addresses it has from an
-orchestrator, or that are linked with it and are where they say. Orchestrators also name those that have registered with their addresses.
+Anybody can sign a record with the address of a third party. So a peer only passes on records whose addresses it has from an orchestrator,
+or whose peers are linked with it and are where they say. Orchestrators also pass on those that have registered with their addresses.
 
-The cost of a PNode does not depend on the size of the community. That of an orchestrator grows with the number of peers that
-come, go, or renew their records.
-
-:class:`Gossip` is part of the machine of a PNode or an orchestrator, which passes its events to :meth:`Gossip.handle` and calls
-:meth:`Gossip.time_passed` after each. Effects are appended to ``out``.
+A PNode's cost does not depend on the size of the community. An orchestrator's grows with the peers that come, go, or renew their records.
 """
 
 from __future__ import annotations
@@ -56,38 +51,40 @@ MESSAGES = (
     m.ProbeAnswer,
 )
 FOUND = 6
-"""Records in the answer to :class:`~dcnr.protocol.gossip.FindPeers`."""
+"""Most records in the answer to :class:`~dcnr.protocol.gossip.FindPeers`."""
 NEW_ROUNDS = 12
-"""For so long, a peer asks for others in every round. Later it only asks for orchestrators, as often as this, if it lacks some."""
+"""Rounds after its start in which a peer asks for others every round. Later it asks at this interval, only for missing orchestrators."""
 REFRESH_ROUNDS = 150
-"""How often a PNode asks for new peers without a need: its view would expire."""
+"""Rounds between a PNode's routine requests for new peers, without which its view would expire."""
 RENEWED_S = 20.0
-"""An orchestrator with a new link gets a record that is not older."""
+"""Largest age of the own record that is sent on a new link to an orchestrator."""
 LOOKUPS_MOST = 16
-"""Searches at a time: those for all orchestrators of a charter, and others."""
+"""Most concurrent peer lookups: enough for all orchestrators of a charter, and others."""
 REMEMBER_ROUNDS = 5
 SWEEP_ROUNDS = 30
 INVALID_COST = 40.0
-"""An invalid message costs its sender as much as so many others."""
+"""Rate limit tokens that an invalid message costs its sender; a valid one costs one."""
 SURPLUS = "it has links to enough others"
-"""Why a PNode closes a link. The other one does not take it for dead."""
+"""Reason with which a PNode closes a surplus link, so that the other end does not suspect a failure."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Presence:
-    """How a process takes part."""
+    """The identity and saved state with which a process joins the gossip."""
 
     record: m.Signed
-    """Its first record."""
+    """The first signed peer record of the process."""
     signer: Signer
     remembered: bytes | None
     """The content of :data:`~dcnr.membership.discovery.REMEMBERED` in its home."""
 
 
 class Gossip:
-    """``sources`` are asked in addition to the home. ``registered`` gives the addresses with which a PNode has registered here,
-    ``in_use`` says whether a link must not be closed, because it is also used for something else, ``emit`` adds an entry to the
-    event log."""
+    """The gossip part of a PNode's or orchestrator's state machine, which calls :meth:`handle` and then :meth:`time_passed` for each event.
+
+    ``sources`` are asked for peers in addition to the home. ``registered`` gives the addresses with which a PNode has registered here.
+    ``in_use`` says whether a link must stay open for other traffic. ``emit`` logs an event; effects are appended to ``out``.
+    """
 
     def __init__(
         self,
@@ -117,10 +114,10 @@ class Gossip:
         self._signed_at = Instant(0.0)
         self._community = community
         self._changes = -1
-        """State of the community for which these are the keys of its orchestrators."""
+        """Value of ``Community.changes`` for which ``_keys``, the keys of the orchestrators, were read."""
         self._keys: frozenset[str] = frozenset()
         self._orchestrators: dict[PeerId, Known] = {}
-        """Those of the charter. They are dialled for ever, also if they seem to be dead."""
+        """The known orchestrators that the charter names. They are dialed forever, even if they seem to be dead."""
         self._sources = (Remembered(presence.remembered), *sources)
         self._registered = registered
         self._in_use = in_use
@@ -146,10 +143,10 @@ class Gossip:
             )
         self._lookups: dict[PeerId, Lookup] = {}
         self._rival = ""
-        """Another process with our key, which was reported."""
+        """Nonce of the other process with our key that was last reported."""
         self._remembered: tuple[Candidate, ...] = ()
         self._remembered_at = 0, 0
-        """Number of changes of the view, and of links, when it was last compared with what is known."""
+        """Number of changes of the view, and number of links, when the peers saved in the home were last checked."""
         self._round_at: Instant | None = None
         self._rounds = 0
 
@@ -160,7 +157,7 @@ class Gossip:
     # --- the machine's interface ----------------------------------------------------------------------------
 
     def handle(self, now: Instant, event: Event) -> bool:
-        """Take note of an event of the machine. Returns whether it was for membership alone."""
+        """Observe an event of the state machine. Returns whether it was for the gossip alone."""
         match event:
             case LinkUp():
                 self._up(now, event)
@@ -179,7 +176,7 @@ class Gossip:
         return self._round_at
 
     def time_passed(self, now: Instant) -> None:
-        """Do what is due. The first call starts the rounds."""
+        """Run a gossip round if one is due. The first call starts the rounds."""
         interval_s = self._limits.gossip_interval_s
         if self._round_at is None:
             self._signed_at = self._round_at = now
@@ -203,7 +200,7 @@ class Gossip:
             self._remember()
 
     def move(self, now: Instant, addresses: tuple[str, ...]) -> None:
-        """This peer has new addresses."""
+        """Announce new addresses of this peer."""
         if addresses != self._record.addresses:
             self._record = replace(self._record, addresses=addresses)
             self._announce(now)
@@ -236,7 +233,7 @@ class Gossip:
             self._contacts.send(peer, m.FindPeers(target=lookup.target))
 
     def _down(self, now: Instant, event: LinkDown) -> None:
-        """A link has closed, or could not be opened."""
+        """Handle a link that has closed, or could not be opened."""
         contact, known = self._contacts.lose(event.peer), self.view.get(event.peer)
         if contact is not None:
             known = known or contact.known
@@ -284,7 +281,7 @@ class Gossip:
     # --- messages -------------------------------------------------------------------------------------------
 
     def _heard(self, now: Instant, peer: PeerId) -> Contact | None:
-        """Any message of a peer is a sign of life."""
+        """Record that a peer is alive, which any of its messages proves."""
         contact = self._contacts.get(peer)
         if contact is not None:
             contact.heard_at = now
@@ -358,7 +355,7 @@ class Gossip:
                 lookup.answered(peer, found)
 
     def _learn(self, now: Instant, peer: PeerId, contact: Contact, known: Known) -> None:
-        """``peer`` has sent a record, its own one or that of another peer."""
+        """Merge a record into the view. ``peer`` has sent it, as its own or as that of another peer."""
         who, order = known.record.peer, known.record.age_order
         own, old = who == peer, self.view.get(who)
         if own:
@@ -398,13 +395,13 @@ class Gossip:
         self._contacts.send(peer, m.PeerVersions(versions=(known.version(),)))
 
     def _pass_on(self, now: Instant, source: PeerId, known: Known) -> None:
-        """A new orchestrator, or a new address of one, is what everybody must know: it spreads from link to link at once."""
+        """Flood the record of a new or moved orchestrator from link to link at once, because everybody must know it."""
         others = [peer for peer in self._contacts.pnodes() if peer not in (source, known.record.peer)]
         for peer in self._draws.sample(others, HELPERS) if self.orchestrates else others:
             self._share(now, peer, [known])
 
     def _tell_of_rival(self, now: Instant, peer: PeerId, current: Known, rival: Known) -> None:
-        """Two processes have one key: tell both, where they are linked or through the orchestrator that knows the other one."""
+        """Notify two processes that have the same key, over their links or through the orchestrator that knows the other one."""
         nonce = rival.record.incarnation.nonce
         if current.rival != nonce:
             current.rival = nonce
@@ -447,7 +444,7 @@ class Gossip:
         self._share(now, peer, [k for k in known if k is not None and not k.gone])
 
     def _versions(self, now: Instant, peer: PeerId, contact: Contact, message: m.PeerVersions) -> None:
-        """An orchestrator says which records it has."""
+        """Handle an orchestrator's list of the record versions that it has."""
         for version in message.versions[:VERSIONS_MOST]:
             if version.peer == self.me:
                 self._own_version(now, peer, contact, version)
@@ -462,7 +459,7 @@ class Gossip:
     # --- orchestrators --------------------------------------------------------------------------------------
 
     def _look_at_community(self, now: Instant) -> None:
-        """The charter may name other orchestrators, and peers may have been excluded."""
+        """Apply changes of the community: the charter may name other orchestrators, and peers may have been excluded."""
         community = self._community
         if community.changes == self._changes:
             return
@@ -531,7 +528,7 @@ class Gossip:
         self._signed_at = now
 
     def _announce(self, now: Instant) -> None:
-        """Tell everybody a new record of ours."""
+        """Sign a new record of this peer and send it to the linked peers."""
         self._renew(now)
         for peer, contact in self._contacts.items():
             if contact.orchestrates or not self.orchestrates:
@@ -561,7 +558,7 @@ class Gossip:
             self._send_own(now, self._draws.sample(list(self._contacts), 1)[0], pass_on=True)
 
     def _own_version(self, now: Instant, peer: PeerId, contact: Contact, version: m.PeerVersion) -> None:
-        """An orchestrator has this record of us."""
+        """Handle an orchestrator's version of our own record: a confirmation, a death to refute, or another process with our key."""
         here = self._record.incarnation
         if version.gone and version.boot == here.boot:
             if version.sequence >= self._record.sequence:
@@ -574,7 +571,7 @@ class Gossip:
             self._contacts.send(peer, m.WantRecords(peers=(self.me,)))  # Who else has our key?
 
     def _read_own(self, record: PeerRecord) -> None:
-        """Only a process with our key can have signed this."""
+        """Report a copied home if a record with our id is from another process, which must have our key."""
         here, there = self._record.incarnation, record.incarnation
         if there.boot < here.boot or there == here or there.nonce == self._rival:
             return
@@ -600,7 +597,7 @@ class Gossip:
             self._close_surplus(now)
 
     def _remember(self) -> None:
-        """Store in the home who can lead this peer back to its community."""
+        """Persist the peers through which this one can find its community again."""
         state = self.view.changes, len(self._contacts)
         if state == self._remembered_at:
             return

@@ -25,7 +25,7 @@ TLS_NAME = "dcnr"
 RECORD_BYTES = 4096
 """Largest record: eight long addresses fit."""
 RECORD = "record"
-"""The purpose of a signed :class:`PeerRecord`."""
+"""Domain separation tag for the signature of a :class:`PeerRecord`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,11 +35,11 @@ class PeerRecord:
     peer: PeerId
     incarnation: Incarnation
     sequence: int
-    """Counts the records of one start."""
+    """Sequence number of the record within one incarnation."""
     role: str
     addresses: tuple[str, ...]
     certificate: Sha256
-    """sha256 of its TLS certificate (DER)."""
+    """sha256 of the peer's TLS certificate (DER)."""
     community: str
     version_min: int
     version_max: int
@@ -64,7 +64,7 @@ class PeerRecord:
 
 
 def read_record(signed: Signed, verify: Verify) -> PeerRecord:
-    """The record in a statement. Raises :class:`ProtocolError` if it is too large, malformed, or not signed by its peer."""
+    """Verify and parse a signed peer record. Raises :class:`ProtocolError` if it is too large, malformed, or not signed by its peer."""
     if len(signed.body) > RECORD_BYTES:
         raise ProtocolError(f"a peer record may have at most {RECORD_BYTES} bytes, found {len(signed.body)}")
     try:

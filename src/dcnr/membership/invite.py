@@ -22,7 +22,7 @@ _HEXADECIMAL = frozenset("0123456789abcdef")
 class Invite:
     community: str
     addresses: tuple[str, ...]
-    """Of orchestrators, as ``HOST:PORT``."""
+    """Addresses of the community's orchestrators, as ``HOST:PORT``."""
     join_key: str = ""
 
     def __str__(self) -> str:
@@ -31,7 +31,7 @@ class Invite:
 
     @property
     def place(self) -> Invite:
-        """The same without the join key."""
+        """This invite without its join key."""
         return replace(self, join_key="")
 
 
@@ -40,7 +40,7 @@ def _check(place: str, join_key: str) -> str:
 
 
 def invite_id(join_key: str) -> str:
-    """By which orchestrators know an invite. It does not let anybody join."""
+    """Returns the public id of an invite, a hash of its join key. It does not let anybody join."""
     return hashlib.sha256(join_key.encode()).hexdigest()[:INVITE_ID_CHARACTERS]
 
 
@@ -49,7 +49,7 @@ def is_invite(text: str) -> bool:
 
 
 def parse_invite(text: str) -> Invite:
-    """Spaces and line breaks that a mail program has inserted are ignored. Raises :class:`UsageError`."""
+    """Parse an invite, ignoring spaces and line breaks that a mail program has inserted. Raises :class:`UsageError`."""
     whole = "".join(text.split())
     if not is_invite(whole):
         raise UsageError(f"an invite begins with {SCHEME}, found {text[:40]!r}")

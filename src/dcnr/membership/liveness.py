@@ -1,4 +1,4 @@
-"""Liveness as a pure function of time: green, yellow, red."""
+"""A timeout failure detector, as a pure function of time: a peer is green, yellow or red (lost)."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ class Colour(StrEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Pulse:
-    """The time of a peer's last message, and since when its link is down (``None`` = it is up)."""
+    """Failure detector for one peer: the time of its last message, and since when its link is down (``None`` = it is up)."""
 
     heard_at: Instant
     down_since: Instant | None = None
     usual_s: float = 0.0
-    """The longest silence of late, after which it was heard again: a slow line has longer ones."""
+    """The longest recent gap between two messages of the peer. A slow connection has longer ones."""
 
     def heard(self, now: Instant, limits: Limits) -> None:
-        """A sign of life has come."""
+        """Record a message from the peer, and update the usual gap."""
         silent_s = now - self.heard_at
         if 0 <= silent_s <= self._patience_s(limits):
-            # One of a second is forgotten after ten. What was not tolerated is not usual.
+            # A gap of one second decays in ten. A gap beyond the timeout does not count as usual.
             self.usual_s = max(silent_s, self.usual_s - silent_s / 10)
         self.heard_at = now
 
     def _patience_s(self, limits: Limits) -> float:
-        """How long it may be silent."""
+        """Returns the adaptive timeout: how long the peer may be silent."""
         return min(max(limits.red_after_s, limits.silence_factor * self.usual_s), limits.red_most_s)
 
     def colour(self, now: Instant, limits: Limits) -> Colour:

@@ -1,4 +1,4 @@
-"""A search for a peer among peers that know only a few others each, as in Kademlia: ask the closest ones for closer ones."""
+"""Iterative peer lookup as in Kademlia, among peers that know only a few others each: ask the closest ones for closer ones."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from dcnr.ids import PeerId
 from dcnr.membership.view import Known, place_of
 
 CLOSEST = 8
-"""The search is over when so many peers, the closest ones that can be reached, have answered."""
+"""A lookup ends when this many of the closest reachable peers have answered."""
 AT_ONCE = 3
-"""Peers that are asked at the same time."""
+"""Number of peers that a lookup queries in parallel."""
 PATIENCE_ROUNDS = 4
-"""A peer that has not answered by then is out of reach. It may have to be dialled first."""
+"""Gossip rounds after which a queried peer counts as unreachable. It may have to be dialed first."""
 
 
 class Lookup:
-    """``known``: the peers to begin with."""
+    """One iterative lookup of the peer ``target``, which starts from the peers in ``known``."""
 
     def __init__(self, target: PeerId, known: Iterable[Known]) -> None:
         self.target = target
@@ -24,13 +24,13 @@ class Lookup:
         self._place = place_of(target)
         self._peers: dict[PeerId, Known] = {}
         self._asked: dict[PeerId, int] = {}
-        """The round in which each was asked first."""
+        """The round in which each peer was first queried."""
         self._answered: set[PeerId] = set()
         self._out_of_reach: set[PeerId] = set()
         self._add(known)
 
     def answered(self, peer: PeerId, known: Iterable[Known]) -> None:
-        """A peer has named those that it knows."""
+        """Add the peers that ``peer`` has returned for the query."""
         if peer in self._asked:
             self._answered.add(peer)
             self._add(known)
@@ -42,7 +42,7 @@ class Lookup:
                 self.found = one
 
     def to_ask(self, round_number: int) -> list[Known]:
-        """Whom to ask in this round. Nobody = the search is over."""
+        """Returns the peers to query in this round; none = the lookup is over."""
         for peer, since in self._asked.items():
             if round_number - since >= PATIENCE_ROUNDS and peer not in self._answered:
                 self._out_of_reach.add(peer)

@@ -1,8 +1,5 @@
-"""What people call machines: the name that the owner has chosen, or else the host name in a network of one owner, and an invented one in
-a community, whose members need not know each other.
-
-Ids decide, not names. Nobody checks a name, and two machines may have the same one.
-"""
+"""Display names of machines: the one that the owner has chosen, else the host name, or a generated one in a community, whose members need
+not know each other. Names decide nothing: nobody verifies them, and two machines may have the same one."""
 
 from __future__ import annotations
 
@@ -29,11 +26,11 @@ SECOND = (
 )  # fmt: skip
 _ID = re.compile(r"[0-9a-f]{8,}")
 _IN_TEXT = re.compile(r"`[^`]*`|\b[0-9a-f]{8,40}\b")
-"""What may be the id of a PNode or its beginning. Commands stay as they are."""
+"""Matches PNode ids and their prefixes in a text, and quoted commands, which stay as they are."""
 
 
 def invented(peer: str) -> str:
-    """Two plain words that follow from the id."""
+    """Returns a generated name of two words, derived from the peer id."""
     number = int.from_bytes(hashlib.sha256(peer.encode()).digest()[:8], "big")
     return f"{FIRST[number % len(FIRST)]}-{SECOND[number // len(FIRST) % len(SECOND)]}"
 
@@ -49,21 +46,20 @@ def check_machine_name(name: str) -> None:
 
 
 def readable(name: str) -> str:
-    """A name that another machine has sent, as it can be shown: printable and short. Empty if it looks like an id."""
+    """Sanitize a name from another machine for display: printable and short. Empty if it looks like an id."""
     text = " ".join("".join(one if one.isprintable() else " " for one in name).split())[:NAME_CHARACTERS].rstrip()
     return "" if _ID.fullmatch(text) else text
 
 
 def name_of(info: NodeInfo) -> str:
-    """The name of a PNode."""
+    """Returns the display name of a PNode."""
     community = info.untrusted or info.operator != ""
     said = info.capabilities.name or ("" if community else info.capabilities.hostname)
     return readable(said) or invented(info.descriptor.peer)
 
 
 class Names:
-    """The names of PNodes for texts, which contain ids. Where several have one name, the beginning of the id follows; with ``ids``, it
-    always does."""
+    """Replaces PNode ids in texts by display names. An id prefix is appended to ambiguous names, and with ``ids`` to all."""
 
     def __init__(self, nodes: Iterable[NodeInfo] = (), *, ids: bool = False) -> None:
         self._names = {info.descriptor.peer: name_of(info) for info in nodes}
@@ -72,12 +68,12 @@ class Names:
         self._ids = ids
 
     def _beginning(self, peer: str) -> list[PeerId]:
-        """Up to two ids that begin so."""
+        """Returns up to two known ids with the prefix ``peer``."""
         at = bisect_left(self._sorted, peer)
         return [known for known in self._sorted[at : at + 2] if known.startswith(peer)]
 
     def of(self, peer: str) -> str:
-        """``peer``: an id, or the beginning of one. If nobody has it, it is returned."""
+        """Returns the display name for an id or id prefix; ``peer`` itself unless exactly one PNode matches."""
         found = self._beginning(peer)
         if len(found) != 1:
             return peer
@@ -89,6 +85,6 @@ class Names:
         return _IN_TEXT.sub(lambda found: found[0] if found[0][0] == "`" else self.of(found[0]), text)
 
     def unknown_in(self, text: str) -> set[str]:
-        """What looks like an id in a text, and is not of a PNode that is known."""
+        """Returns the words of a text that look like ids, but match no known PNode."""
         ids = {one for one in _IN_TEXT.findall(text) if one[0] != "`"}
         return {one for one in ids if not self._beginning(one)}

@@ -1,8 +1,8 @@
-"""Finds out which peers are gone, by probes, as in SWIM (Das, Gupta and Motivala, 2002).
+"""Failure detection by direct and indirect probes, as in SWIM (Das, Gupta and Motivala, 2002).
 
-In every round, a peer probes one that it is linked with. If it does not answer three times, or its link closes, others are asked to
-reach it: a PNode asks orchestrators, which thus hear of the suspicion, and an orchestrator asks other peers. A link proves that its
-peer is alive. Everywhere else only a record that is newer than the suspicion does, so nobody can make others look alive.
+In every round, a peer probes one that it is linked with. If it does not answer three times, or its link closes, others are asked to reach
+it: a PNode asks orchestrators, which thus hear of the suspicion, and an orchestrator asks other peers. A link proves that its peer is
+alive. Everywhere else only a record that is newer than the suspicion does, so nobody can make others look alive.
 """
 
 from __future__ import annotations
@@ -24,18 +24,17 @@ from dcnr.protocol import messages as m
 PATIENCE = 3
 """Unanswered probes in a row after which a peer is suspected."""
 HELPERS = 3
-"""Peers that are asked at a time to reach another one."""
+"""Number of peers that are asked at a time for an indirect probe."""
 PROBES_MOST = 32
-"""Probes of suspected peers in a round, and one more for every 50 peers: 3 KB/s. If half of the community is out of reach, the
-verdicts take longer."""
+"""Most probes of suspects in a round, plus one for every 50 peers: 3 KB/s. If half of the community is unreachable, verdicts take longer."""
 NEWS_S = 30.0
-"""An older record does not refute a suspicion, which is younger."""
+"""Largest age of a record that answers an indirect probe: an older one predates the suspicion."""
 ASKED_MOST = 50
-"""Peers that one looks for at a time because others have asked for them."""
+"""Most indirect probes that a peer runs for others at a time."""
 
 
 class Probing:
-    """``orchestrates``: this peer is an orchestrator. ``is_confirmed`` says whether others can be told to connect to a peer."""
+    """The SWIM failure detector of one peer. ``is_confirmed`` says whether a peer's addresses may be passed on to others."""
 
     def __init__(
         self,
@@ -60,7 +59,7 @@ class Probing:
         self._probed: dict[PeerId, Instant] = {}
         """Probes without an answer yet."""
         self._rotation: list[PeerId] = []
-        """Who is probed next, from the end."""
+        """The peers that are probed next, from the end of the list."""
         self._asked_for: dict[PeerId, tuple[tuple[int, int], dict[PeerId, None]]] = {}
         """Peers that others want this one to reach: the doubted record, and who has asked."""
         self._pause_rounds = 0
@@ -72,26 +71,26 @@ class Probing:
     # --- what happens ---------------------------------------------------------------------------------------
 
     def linked(self, peer: PeerId) -> None:
-        """There is a link to a peer, so it is alive."""
+        """Clear the suspicion of a peer that has just been linked, and probe it if others have asked for that."""
         self.suspicions.pop(peer, None)
         if peer in self._asked_for:
             (boot, sequence), _ = self._asked_for[peer]
             self._contacts.send(peer, m.Probe(boot=boot, sequence=sequence))
 
     def suspect(self, now: Instant, known: Known, accuser: PeerId | None = None) -> None:
-        """``accuser``: who suspects it, if not this peer itself."""
+        """Start or strengthen the suspicion that a peer is dead. ``accuser``: who suspects it, if not this peer itself."""
         if not self._orchestrates and known.record.role == ORCHESTRATOR:
             return  # Orchestrators look after each other.
         if self.suspicions.suspect(now, known, accuser or PeerId("")) and known.record.peer in self._contacts:
             self._contacts.send(known.record.peer, m.Probe())
 
     def paused(self) -> None:
-        """This process was paused: answers may wait to be read."""
+        """Discard the open probes after a pause of this process, because their answers may still wait to be read."""
         self._probed.clear()
         self.health.worse()
 
     def learned(self, known: Known, *, proven: bool) -> list[PeerId]:
-        """There is a record of a peer. ``proven``: it shows that the peer is alive. Returns who has asked for it."""
+        """Process a new record, which shows that its peer is alive if ``proven``. Returns the peers that have asked for it."""
         peer, order = known.record.peer, known.record.age_order
         suspicion = self.suspicions.get(peer) or self.claims.get(peer)
         if proven:
@@ -109,7 +108,7 @@ class Probing:
         return suspicion is not None and suspicion.is_refuted(known)
 
     def asked(self, now: Instant, peer: PeerId, probe: m.Probe) -> Known | None:
-        """A peer wants to know whether another one is alive. Returns a newer record, if there is one."""
+        """Handle a request for an indirect probe. Returns a newer record of the suspect, if there is one."""
         place_of(probe.peer)
         contacts, doubted = self._contacts, (probe.boot, probe.sequence)
         known, linked = self._view.get(probe.peer), contacts.get(probe.peer)
@@ -139,7 +138,7 @@ class Probing:
     # --- rounds ---------------------------------------------------------------------------------------------
 
     def go_round(self, now: Instant) -> None:
-        """The slower this process seems to be, the longer it gives others."""
+        """Run one probe round. The slower this process seems to be, the more rounds it skips, which gives others more time."""
         if self._pause_rounds:
             self._pause_rounds -= 1
             return
@@ -197,7 +196,7 @@ class Probing:
                 self._ask(claim, sorted(claim.accusers & contacts.keys()) + self._draws.sample(healthy, 1))
 
     def _ask(self, suspicion: Suspicion, helpers: list[PeerId]) -> None:
-        """Ask a peer, and others to reach it. Who reaches nobody else cannot tell who is gone."""
+        """Probe a suspect directly and through ``helpers``. Without a helper nothing counts: an isolated peer cannot tell who is gone."""
         record = suspicion.known.record
         others = [helper for helper in helpers if helper != record.peer]
         if not others:

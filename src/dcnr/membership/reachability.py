@@ -1,8 +1,5 @@
-"""How others can reach a peer: directly, from its own local network, or through a relay.
-
-A peer does not know this by itself, because routers translate addresses and firewalls drop connections. So it asks others to
-connect to the address from which they see it, and only announces what has worked.
-"""
+"""Reachability of a peer, without I/O: directly, from its own LAN, or through a relay. Because of NAT and firewalls, a peer asks others to
+dial back to the address from which they see it, and only announces what has worked."""
 
 from __future__ import annotations
 
@@ -15,22 +12,21 @@ from itertools import takewhile
 from dcnr.ids import PeerId
 
 RELAYED = "relay"
-"""The first part of the address of a peer behind a relay: ``relay/RELAY/PEER``. ``RELAY`` is ``HOST:PORT``, or the id of an
-orchestrator, which every PNode knows under an address of its own."""
+"""Prefix of a relayed address, ``relay/RELAY/PEER``. ``RELAY`` is ``HOST:PORT``, or an orchestrator's id, which each PNode resolves itself."""
 NEAR = "near"
-"""The first part of an address in a local network: ``near/NETWORK/HOST:PORT``. Only peers in this network use it. ``NETWORK`` is the
-outer address of its router, or the id of an orchestrator in it."""
+"""Prefix of a LAN address, ``near/NETWORK/HOST:PORT``, which only peers in that LAN use. ``NETWORK`` is the external address of its router,
+or the id of an orchestrator in it."""
 _PRIVATE = tuple(
     map(ipaddress.ip_network, ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"))
 )
-"""Addresses that several local networks may use (RFC 1918, 4193, 6598)."""
+"""Private IP ranges, which several local networks may use (RFC 1918, 4193, 6598)."""
 
 
 # --- addresses ---------------------------------------------------------------------------------------------
 
 
 def relayed_address(relay: str, peer: PeerId) -> str:
-    """``relay``: its ``host:port``, or the id of an orchestrator."""
+    """Returns the address of ``peer`` behind ``relay``, which is a ``host:port`` or the id of an orchestrator."""
     return f"{RELAYED}/{relay}/{peer}"
 
 
@@ -64,7 +60,7 @@ def is_private(address: str) -> bool:
 
 
 def host_of(address: str) -> str:
-    """Where an address leads: to an IP address or name, into a local network, or to a relay ('')."""
+    """Returns the host of an address: an IP address or name, the id of a LAN, or '' for a relayed one."""
     near = parse_near(address)
     if near is not None:
         return near[0]
@@ -72,7 +68,7 @@ def host_of(address: str) -> str:
 
 
 def leads_to(address: str, host: str) -> bool:
-    """Whether nobody who connects there can end at a stranger, if the peer is at ``host``."""
+    """Whether ``address`` cannot direct anybody to a third party, given that the peer is at ``host``."""
     relayed = parse_relayed(address)
     return ":" not in relayed[0] if relayed else host_of(address) == host != ""
 
@@ -88,7 +84,7 @@ def networks_of(addresses: Iterable[str]) -> set[str]:
 
 
 def in_words(addresses: Iterable[str]) -> str:
-    """Addresses for people: where an orchestrator reaches the peer, and the relays before it."""
+    """Format a peer's addresses for people: where an orchestrator reaches it, and its relays."""
     found = []
     for address in addresses:
         relayed, near = parse_relayed(address), parse_near(address)
@@ -119,27 +115,27 @@ def join_address(host: str, port: int) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
-    """What a peer found that was asked to connect back."""
+    """The result of asking one peer to dial back."""
 
     by: str
-    """The address at which it was asked."""
+    """Address of the peer that was asked to dial back."""
     peer: PeerId
     seen: str
-    """The IP address from which it was asked; empty if that was a loopback address, to which nobody connects back."""
+    """Our IP address as that peer sees it; empty if it was a loopback address, which nobody dials back."""
     near: str = ""
     """The address of this machine's own interface for that connection."""
     ports: Mapping[int, str] = field(default_factory=dict)
     """For each port why it cannot be reached; '' = it can."""
     relays: tuple[str, ...] = ()
-    """Relays that it knows."""
+    """Addresses of the relays that the asked peer knows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortMapping:
-    """What the router said about a port: the external one, or why there is none."""
+    """The result of a UPnP port mapping: the external address and port, or why there is none."""
 
     host: str = ""
-    """The router's outer address."""
+    """The router's external IP address."""
     port: int = 0
     reason: str = ""
 
@@ -150,21 +146,21 @@ class Findings:
 
     peer: PeerId
     port: int
-    """Where its server listens."""
+    """Port on which the peer's server listens."""
     configured: tuple[str, ...]
-    """Where its volunteer lets it listen. They are announced if nobody could be asked."""
+    """The configured listen addresses, which are announced if nobody could be asked to dial back."""
     only_confirmed: bool
-    """In a community they are not announced otherwise: its members would connect to strangers. Without one they come last,
-    because peers of the first release know no other addresses."""
+    """Whether configured addresses are otherwise withheld, as in a community, whose members could be directed to third parties. Without a
+    community they come last, because peers of the first release know no other addresses."""
     answers: tuple[Answer, ...] = ()
     not_asked: str = ""
-    """Why nobody could be asked."""
+    """Why nobody could be asked to dial back."""
     mapping: PortMapping | None = None
-    """``None`` = the router was not asked."""
+    """Result of the UPnP port mapping; ``None`` = the router was not asked."""
     relays: tuple[str, ...] = ()
     """Relays through which others can connect."""
     names: Mapping[str, PeerId] = field(default_factory=dict)
-    """Which of these are orchestrators."""
+    """Peer ids of the relays that are orchestrators, by address."""
     lost: Mapping[str, str] = field(default_factory=dict)
     """Relays that do not work, and why."""
 
@@ -179,7 +175,7 @@ class Findings:
 
     @property
     def everywhere(self) -> tuple[str, ...]:
-        """Those that everybody can use. A network without a community is one local network."""
+        """The direct addresses that every peer can use. A network without a community counts as one LAN."""
         return tuple(address for address in self.direct if not (self.only_confirmed and is_private(address)))
 
     @property
@@ -194,18 +190,17 @@ class Findings:
 
     @property
     def behind_router(self) -> tuple[Answer, ...]:
-        """The answers of those that see another address than this machine has."""
+        """The dial-back results that show NAT: the peer saw another address than this machine has."""
         return tuple(answer for answer in self.answers if answer.seen not in ("", answer.near))
 
     @property
     def networks(self) -> frozenset[str]:
-        """The local networks to which this peer belongs (:data:`NEAR`). An orchestrator that sees a private address, or is on the
-        same machine, is in the same one."""
+        """The LANs of this peer (:data:`NEAR`). An orchestrator that sees a private address, or is on this machine, is in the same one."""
         return frozenset(a.peer if not a.seen or is_private(join_address(a.seen, 0)) else a.seen for a in self.answers)
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """What to announce, the best addresses first."""
+        """The addresses to announce, the best first."""
         if not (self.direct or self.needs_relay):
             return self.configured
         near = [
@@ -226,8 +221,8 @@ class Findings:
 
 
 def whom_to_ask(orchestrators: Iterable[Sequence[str]], most: int) -> list[str]:
-    """Addresses at which to ask for a connection back, given those of each orchestrator, the best first: one of each, and one of
-    the other IP version, because a peer may be reachable with one of the two only."""
+    """Choose where to ask for a dial-back, given the addresses of each orchestrator, the best first: one of each, and one of the other IP
+    version, because a peer may be reachable with only one of the two."""
     orchestrators = list(orchestrators)
     first = [addresses[0] for addresses in orchestrators]
     versions = {address.startswith("[") for address in first}
@@ -244,7 +239,8 @@ UNKNOWN = "unknown"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """``state`` is :data:`REACHABLE`, ``reachable ...`` with the way, :data:`UNREACHABLE` or :data:`UNKNOWN`."""
+    """A peer's reachability in words. ``state``: :data:`REACHABLE`, ``reachable ...`` with the route, :data:`UNREACHABLE` or
+    :data:`UNKNOWN`."""
 
     state: str
     reason: str
@@ -253,7 +249,7 @@ class Verdict:
 
 
 def judge(found: Findings) -> Verdict:
-    """How others reach this peer, and why not better."""
+    """Describe how others reach this peer, and what prevents a better route."""
     if found.everywhere:
         return Verdict(state=REACHABLE, reason=f"others have connected to {' and '.join(found.everywhere)}")
     if not found.needs_relay:
@@ -296,8 +292,8 @@ def _obstacle(found: Findings) -> tuple[str, str]:
 def choose_relays(
     peer: PeerId, volunteers: Iterable[str], orchestrators: Iterable[str], avoided: Collection[str], number: int
 ) -> tuple[str, ...]:
-    """The relays that a peer should use, the best first. Volunteers' ones spare the lines of orchestrators, and every peer has
-    an order of its own, so that all relays get a similar share."""
+    """Choose a peer's relays, the best first. Volunteers' relays come first, to spare the uplinks of orchestrators. Rendezvous hashing
+    gives all relays a similar share."""
 
     def order(relay: str) -> str:
         return hashlib.sha256(f"{peer}/{relay}".encode()).hexdigest()

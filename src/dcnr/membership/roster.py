@@ -25,58 +25,57 @@ class Node:
     linked: bool = False
     linked_at: Instant = Instant(0.0)
     local: bool = False
-    """It registered from a loopback address."""
+    """Whether the PNode registered from a loopback address."""
     knocking: bool = False
-    """An attempt to connect to it is running, or the next one is due soon."""
+    """Whether a probe of the PNode's port is running, or the next one is due soon."""
     gone: bool = False
     hung: str = ""
-    """Reason from its newest heartbeat if it does not compute: a task hangs, or its volunteer has paused it. Until that ends, the
-    PNode is not used again."""
+    """Why the PNode does not compute, from its newest heartbeat: a task hangs, or it is paused. Until that ends, it is not used again."""
     rival: m.HomeCopied | None = None
-    """Another process with its identity was refused; this is reported with the next heartbeat."""
+    """Notice that another process with the PNode's identity was refused; it is reported with the next heartbeat."""
     rival_nonce: str = ""
-    """Start of the newest such process: each one is reported once."""
+    """Nonce of the newest refused process with the PNode's identity, so that each one is reported once."""
     leaving: bool = False
-    """It is being drained or leaves: nothing new is placed on it."""
+    """Whether the PNode is being drained or is leaving, so that nothing new is placed on it."""
     paused: bool = False
-    """Its volunteer has paused it."""
+    """Whether the PNode's volunteer has paused it."""
     home_problem: str = ""
-    """Why it cannot write to its home, from its newest heartbeat."""
+    """Why the PNode cannot write to its home, from its newest heartbeat."""
     inventory_at: Instant = Instant(0.0)
-    """From when on its next inventory is answered."""
+    """Earliest time at which the next inventory of the PNode's home is answered."""
     restart: tuple[int, Instant] = (0, Instant(0.0))
-    """The number of the newest restart of a worker that was reported, and from when on the next one is."""
+    """Number of the newest reported restart of a worker process, and the earliest time for the next report."""
     quarantine: str = ""
-    """Why the community gives it no work."""
+    """Why the PNode is quarantined and gets no work; '' = it is not."""
     memory_free_bytes: int = 0
     tasks_done: int = 0
     reserved: dict[SessionId, int] = field(default_factory=dict)
     updates: SessionId | None = None
-    """The session whose complete model it updates. It can do that for one at a time."""
+    """The data-parallel session of which the PNode is an updater. It can be that for one at a time."""
     unreachable: dict[PeerId, Instant] = field(default_factory=dict)
-    """PNodes that it cannot reach, with the time since which its heartbeats say so."""
+    """PNodes that this one cannot reach, with the time since which its heartbeats say so."""
     obstacles: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
-    """PNodes that it could not reach, when its heartbeats said so for the last time, and why."""
+    """PNodes that this one could not reach, with the time of the last heartbeat that said so, and the reason."""
     invite: str = ""
-    """By which it has joined the community."""
+    """Id of the invite with which the PNode has joined the community."""
     operator: str = ""
-    """Key of the operator who certifies it (:mod:`dcnr.trust.operators`); '' = it is untrusted. Kept current in communities only."""
+    """Key of the operator who certifies the PNode (:mod:`dcnr.trust.operators`); '' = untrusted. Kept current in communities only."""
     operator_known: bool = False
-    """Whether both were read from the store already."""
+    """Whether ``invite`` and ``operator`` were read from the store already."""
     foreign_bytes: int = 0
-    """Bytes in use for sessions of other orchestrators and for models that it serves, from its newest heartbeat."""
+    """Memory in use for sessions of other orchestrators and for served models, from the PNode's newest heartbeat."""
     servings: tuple[m.ServingState, ...] = ()
-    """Models for which it answers questions, from its newest heartbeat."""
+    """The models that the PNode serves for inference, from its newest heartbeat."""
     speeds: dict[str, float] = field(default_factory=dict)
-    """Measured tokens/s of one answer, by model and precision."""
+    """Measured decode speed of a single request in tokens/s, by model and precision."""
     latency_s: float = 0.0
-    """Of a round trip to this orchestrator; 0 = not measured."""
+    """Round-trip time between the PNode and this orchestrator; 0 = not measured."""
     lines: dict[PeerId, m.LineSpeed] = field(default_factory=dict)
-    """To the peers with which it has links, as it has measured them."""
+    """Speed and round trip of the PNode's connection to each linked peer, as it has measured them."""
     sent_bytes_per_s: float = 0.0
-    """About the greatest speed at which it has sent to PNodes of other machines. It outlasts the links."""
+    """Rounded peak speed at which the PNode has sent to PNodes of other machines. It outlasts the links."""
     saturated: bool = False
-    """One of these lines was saturated, so that speed is not only a lower bound."""
+    """Whether a connection to another machine was saturated, so that ``sent_bytes_per_s`` is more than a lower bound."""
 
     @property
     def usable(self) -> bool:
@@ -84,17 +83,17 @@ class Node:
 
     @property
     def available(self) -> bool:
-        """Whether it may get VNodes, states and audits."""
+        """Whether the PNode may get VNodes, states and audits."""
         return self.usable and not self.leaving and not self.quarantine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UploadSpeed:
-    """How fast a PNode sends to others. 0 = nothing says that its line is slower than a local one."""
+    """A PNode's uplink speed. 0 = nothing says that it is slower than a local connection."""
 
     bytes_per_s: float = 0.0
     source: Literal["", "measured", "limited", "assumed"] = ""
-    """``limited``: by its volunteer. ``assumed``: it has sent nothing yet, and is taken to be like those that were measured."""
+    """Origin of the speed. ``limited``: the volunteer's limit. ``assumed``: the median of measured PNodes, as it has sent nothing yet."""
 
 
 class Roster(dict[PeerId, Node]):
@@ -103,7 +102,7 @@ class Roster(dict[PeerId, Node]):
     def __init__(self, limits: Limits, now: Callable[[], Instant]) -> None:
         super().__init__()
         self.computed: dict[PeerId, float] = {}
-        """FLOP of each PNode in steps that are done, for people. It outlasts restarts of the PNode."""
+        """FLOP that each PNode has computed in completed steps, for display. It outlasts restarts of the PNode."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes that have contradicted each other, and how long they are kept apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
@@ -119,10 +118,10 @@ class Roster(dict[PeerId, Node]):
     # --- joining --------------------------------------------------------------------------------------------
 
     def other_process(self, known: Node, descriptor: m.Descriptor) -> str:
-        """Why this start of a known PNode is refused; '' = it is accepted.
+        """Returns why this incarnation of a known PNode is refused as a duplicate; '' = it is accepted.
 
-        A home folder has a lock, so two processes with one identity run in two copies of it. The first one stays, because
-        it has VNodes. Only its next heartbeat proves that it is still alive, so the copy is not reported before.
+        A home folder has a lock, so two processes with one identity run in two copies of it. The first one stays, because it has VNodes.
+        Only its next heartbeat proves that it is still alive, so the copy is not reported before.
         """
         here, there = known.descriptor.incarnation, descriptor.incarnation
         at_work = known.usable and known.pulse.colour(self._now(), self._limits) is Colour.GREEN
@@ -136,8 +135,8 @@ class Roster(dict[PeerId, Node]):
 
     @staticmethod
     def old_start(known: Node, descriptor: m.Descriptor) -> str:
-        """Why this start of a known PNode has to be counted again; '' = it is newer. Its home was restored from a backup, or is
-        a copy of the one that has ended."""
+        """Returns why a known PNode's boot counter is stale, or ''. Its home was restored from a backup, or is a copy of one that has
+        ended."""
         here, there = known.descriptor.incarnation, descriptor.incarnation
         if here == there or there.boot > here.boot:
             return ""
@@ -174,7 +173,7 @@ class Roster(dict[PeerId, Node]):
         return self._now() - recent[-1] < lasts_s
 
     def distrust(self, peer: PeerId) -> None:
-        """Let a PNode answer no questions for a while, because a result of it was wrong, or at least contradicts a trusted PNode."""
+        """Exclude a PNode from inference for a while, because a result of it was wrong, or at least contradicts a trusted PNode."""
         self._distrusted[peer] = Instant(self._now() + self._limits.quarantine_first_s)
 
     def trust_again(self, peer: PeerId) -> None:
@@ -182,13 +181,13 @@ class Roster(dict[PeerId, Node]):
 
     @property
     def distrusted(self) -> Collection[PeerId]:
-        """PNodes that answer no questions at the moment."""
+        """PNodes that are currently excluded from inference."""
         self._distrusted = {peer: until for peer, until in self._distrusted.items() if until > self._now()}
         return self._distrusted.keys()
 
     def weaker_of_parted(self, without: Collection[PeerId] = (), *, cut_off: bool) -> set[PeerId]:
-        """Exclude the weaker PNode of every pair that cannot work together, unless one of the two is not used anyway. ``cut_off``: also
-        of those that could not reach each other."""
+        """Returns the PNodes to leave out: the slower one of every pair that is kept apart, unless one of the two is not used anyway.
+        ``cut_off``: also of pairs that could not reach each other."""
         self.parted = {pair: until for pair, until in self.parted.items() if until > self._now()}
         self.cut_off = {pair: until for pair, until in self.cut_off.items() if until > self._now()}
         left_out: set[PeerId] = set()
@@ -211,11 +210,11 @@ class Roster(dict[PeerId, Node]):
         return m.Neighbour(peer=peer, incarnation=descriptor.incarnation, addresses=descriptor.addresses)
 
     def beside(self, peer: PeerId) -> set[PeerId]:
-        """The PNodes of the same machine, itself included: they are lost together."""
+        """Returns the PNodes on the same machine as ``peer``, itself included: they fail together."""
         hostname = self[peer].capabilities.hostname
         return {other for other, node in self.items() if node.capabilities.hostname == hostname}
 
-    # --- lines ----------------------------------------------------------------------------------------------
+    # --- connections ----------------------------------------------------------------------------------------
 
     def reachable(self, peer: PeerId) -> bool:
         """Whether the other PNodes can connect to this one without a relay: from anywhere, or because all are in its local network."""
@@ -228,17 +227,14 @@ class Roster(dict[PeerId, Node]):
         )
 
     def round_trip_s(self, a: PeerId, b: PeerId) -> float:
-        """Between two PNodes, as one of them has measured it; else the way through this orchestrator, which is hardly shorter."""
+        """Returns the round trip between two PNodes as one has measured it; else that via this orchestrator, which is hardly shorter."""
         lines = (self[a].lines.get(b), self[b].lines.get(a))
         measured = [line.round_trip_s for line in lines if line is not None]
         return min(measured, default=self[a].latency_s + self[b].latency_s)
 
     def measured(self, peer: PeerId, lines: Collection[m.LineSpeed]) -> None:
-        """Record what a PNode reports of its lines.
-
-        Only the greatest speed counts, because a lower one may be that of a receiver, of a shared line or of a busy processor. It only
-        rises, and in large steps, so placements do not follow noise.
-        """
+        """Record the connection speeds that a PNode reports. Only the peak counts, because a lower one may be that of a receiver, a shared
+        uplink or a busy CPU. It only rises, and in large steps, so placements do not follow noise."""
         node = self[peer]
         node.lines = {line.peer: line for line in lines}
         # Rounding would make the largest numbers infinite.
@@ -258,14 +254,14 @@ class Roster(dict[PeerId, Node]):
         return any(other.usable and other.capabilities.hostname != node.capabilities.hostname for other in others)
 
     def upload_speed(self, peer: PeerId) -> UploadSpeed:
-        """The best that is known of a PNode's line, within the limit of its volunteer. It changes rarely. While all PNodes are on one
-        machine, no measurement counts."""
+        """Estimate a PNode's uplink speed, within its volunteer's limit. It changes rarely. While all PNodes are on one machine, no
+        measurement counts."""
         node, found = self[peer], UploadSpeed()
         if self._usual_bytes_per_s and self._leaves_machine(node, PeerId("")):
             if node.saturated:
                 found = UploadSpeed(bytes_per_s=node.sent_bytes_per_s, source="measured")
             elif not node.sent_bytes_per_s and not 0 < node.latency_s < self._limits.near_round_trip_s:
-                # Otherwise a session on slow lines would try every PNode that has not been measured.
+                # Otherwise a session on slow uplinks would try every PNode that has not been measured.
                 found = UploadSpeed(bytes_per_s=self._usual_bytes_per_s, source="assumed")
         limit = node.capabilities.upload_limit_bytes_per_s
         if 1 <= limit < (found.bytes_per_s or math.inf):
@@ -273,21 +269,21 @@ class Roster(dict[PeerId, Node]):
         return found
 
     def upload_s(self, peer: PeerId, size_bytes: int) -> float:
-        """How long a PNode sends so many bytes, at its :meth:`upload_speed`. Without one, at the greatest speed on its links; 0 = none yet."""
+        """Estimate the time of an upload, at the PNode's :meth:`upload_speed` or else at the peak speed of its links; 0 = unknown."""
         bytes_per_s = self.upload_speed(peer).bytes_per_s or max(
             (line.bytes_per_s for line in self[peer].lines.values() if line.peer), default=0.0
         )
         return size_bytes / bytes_per_s if bytes_per_s > 0 else 0.0
 
     def count(self, peer: PeerId, flops: float) -> None:
-        """A PNode has computed so much for a step that is done."""
+        """Add the FLOP that a PNode has computed for a completed step to its total."""
         if peer in self:
             self.computed[peer] = self.computed.get(peer, 0.0) + flops
 
     # --- memory ---------------------------------------------------------------------------------------------
 
     def reserve(self, session: SessionId, needs: Mapping[PeerId, int], *, updates: bool = False) -> None:
-        """Reserve a session's bytes on each PNode, and free what it had reserved before. ``updates``: they update the complete model."""
+        """Reserve a session's memory on each PNode, in place of its earlier reservation. ``updates``: they are its data-parallel updaters."""
         self.release(session)
         for peer, size in needs.items():
             self[peer].reserved[session] = size

@@ -1,9 +1,9 @@
-"""Peers that may be dead, and how sure this one can be of it.
+"""The suspicion mechanism of the failure detector: peers that may be dead, and when that counts as proven.
 
-A suspicion is no verdict: others are asked to reach the peer, and the peer refutes it by signing a newer record. The more peers
-suspect it independently, the sooner there is a verdict. The more of its own probes are not answered, the longer this process waits,
-because it is probably the slow one. Both rules are from Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More
-Accurate Failure Detection" (2017), which improves SWIM (Das, Gupta and Motivala, 2002).
+A suspicion is no verdict: others are asked to reach the peer, which refutes it by signing a newer record. The more peers suspect it
+independently, the sooner there is a verdict. The more of its own probes go unanswered, the longer this process waits, because it is
+probably the slow one. Both rules are from Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
+Detection" (2017), which improves SWIM (Das, Gupta and Motivala, 2002).
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from dcnr.machine import Instant
 from dcnr.membership.view import Known, network_of
 
 ASKED_LEAST, ASKED_MOST = 2, 6
-"""How often others are asked before the verdict, with enough and without independent accusers."""
+"""Rounds of indirect probes before a verdict: with enough independent accusers, and without any."""
 ACCUSERS = 3
-"""So many independent accusers are enough."""
+"""Number of independent accusers that gives the earliest verdict."""
 OPEN_MOST = 8
-"""One peer can raise at most so many suspicions at a time."""
+"""Most suspicions that one peer can raise at a time."""
 CLAIMS_MOST, CLAIMS_OF_NETWORK, CLAIMS_OF_PEER = 16, 4, 2
-"""So many unknown peers are examined at a time, in one network, and named by one peer: anybody can invent peers."""
+"""Most unknown peers that are examined at a time: in all, per subnet, and per peer that names them. Anybody can invent peers."""
 AGE_ERROR_S = 3.0
-"""Everybody who passes a record on rounds its age up."""
+"""Tolerance for the age of a record, which every peer that forwards it rounds up."""
 HEALTH_MOST = 8
-"""The slowest process waits so many rounds more between its probes."""
+"""Highest health score: the most rounds that a slow process skips between its probes."""
 
 
 class Health:
-    """How slow this process, or its connection, seems to be: 0 is healthy."""
+    """Lifeguard's local health score: how slow this process, or its connection, seems to be. 0 is healthy."""
 
     def __init__(self) -> None:
         self.score = 0
@@ -45,7 +45,7 @@ class Health:
 @dataclass(slots=True, kw_only=True)
 class Suspicion:
     known: Known
-    """The peer, with the record that does not prove any more that it is alive."""
+    """The suspected peer, with the record that no longer proves that it is alive."""
     since: Instant
     accusers: set[PeerId] = field(default_factory=set)
     asked: int = 0
@@ -57,13 +57,13 @@ class Suspicion:
 
     @property
     def proven(self) -> bool:
-        """Whether it was asked often enough, without an answer."""
+        """Whether the suspect was probed often enough without an answer to count as dead."""
         share = math.log(min(len(self.accusers), ACCUSERS) + 1) / math.log(ACCUSERS + 1)
         return self.asked >= ASKED_MOST - (ASKED_MOST - ASKED_LEAST) * share
 
 
 class Suspicions(dict[PeerId, Suspicion]):
-    """Peers that are examined, in this order."""
+    """The open suspicions by peer, in the order in which they are examined."""
 
     def suspect(self, now: Instant, known: Known, accuser: PeerId) -> bool:
         """Count an accuser; '' = this peer itself. Returns whether the suspicion is new."""

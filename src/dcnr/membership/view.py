@@ -27,16 +27,16 @@ from dcnr.membership.reachability import host_of, parse_relayed
 from dcnr.protocol import messages as m
 
 PLACE_BITS = 128
-"""Of an id, the first ones give the place. Ids of the first release have no more."""
+"""Leading bits of a peer id that give its position in the Kademlia key space. Ids of the first release have no more."""
 NONCE_CHARACTERS = 8
-"""Of a :class:`~dcnr.protocol.gossip.PeerVersion`: many of them are sent."""
+"""Length of the nonce prefix in a :class:`~dcnr.protocol.gossip.PeerVersion`, which is short because many of them are sent."""
 CROWD_SHARE = 8
-"""If more than this part of a full view is in one network, its peers make room first: addresses in one network are cheap."""
+"""A subnet with more than 1/``CROWD_SHARE`` of a full view is evicted from first: addresses in one subnet are cheap."""
 
 
 @lru_cache(4096)
 def place_of(peer: str) -> int:
-    """The number of an id. Raises :class:`ProtocolError` if it is none."""
+    """Returns the position of a peer id in the Kademlia key space. Raises :class:`ProtocolError` for a malformed id."""
     digits = PLACE_BITS // 4
     if len(peer) not in (digits, PEER_CHARACTERS) or not set(peer) <= set("0123456789abcdef"):
         raise ProtocolError(
@@ -47,8 +47,7 @@ def place_of(peer: str) -> int:
 
 @lru_cache(4096)
 def network_of(addresses: tuple[str, ...]) -> str:
-    """The network of the first address: the first three bytes of IPv4, the first six of IPv6, or the name of the host. A peer behind a
-    relay counts as a network of its own."""
+    """Returns the subnet of the first address: IPv4 /24, IPv6 /48, or the host name. A peer behind a relay counts as its own subnet."""
     address = addresses[0] if addresses else ""
     if parse_relayed(address):
         return address
@@ -62,7 +61,7 @@ def network_of(addresses: tuple[str, ...]) -> str:
 
 @dataclass(slots=True, kw_only=True)
 class Known:
-    """A peer with its newest record."""
+    """An entry of the view: a peer with its newest signed record."""
 
     signed: m.Signed
     record: PeerRecord
@@ -70,13 +69,13 @@ class Known:
     born: Instant
     """When the record was signed, at the latest."""
     confirmed: bool = False
-    """Whether its addresses are certainly its own."""
+    """Whether the addresses in the record are verified to be the peer's own."""
     gone_at: Instant | None = None
-    """Since when it counts as dead: until there is a record that was signed later."""
+    """Time since which the peer counts as dead. A record that was signed later revives it."""
     change: int = 0
-    """Number of the last change of the view that concerned it."""
+    """Number of the view's last change that concerned this peer."""
     rival: str = ""
-    """Another process with the same key, of which both were told."""
+    """Nonce of another process with the same key, about which both were notified."""
 
     @property
     def gone(self) -> bool:
@@ -99,29 +98,29 @@ class Known:
 
 
 class News(Enum):
-    """What a record says that was not known."""
+    """How a received record changes the view."""
 
     NOTHING = "nothing"
     RENEWED = "renewed"
-    """The same, signed later."""
+    """The record has the same content, but was signed later."""
     CHANGED = "changed"
     """The peer was unknown or dead, or was started again, or has other addresses."""
     RIVAL = "rival"
-    """Another process has the same key and number of starts."""
+    """Another process has the same key and boot counter."""
 
 
 class View:
-    """``me`` is the peer that looks, ``most`` the number of peers that it can know."""
+    """The membership table of the peer ``me``: the newest records of at most ``most`` other peers."""
 
     def __init__(self, *, me: PeerId, community: Community, most: int, limits: Limits) -> None:
         self.changes = 0
-        """Number of changes so far."""
+        """Number of changes of the view so far."""
         self._me = place_of(me)
         self._community = community
         self._most = most
         self._limits = limits
         self._peers: dict[PeerId, Known] = {}
-        """In the order of their last changes."""
+        """The entries by peer id, in the order of their last changes."""
         self._places: list[tuple[int, PeerId]] = []
 
     def __len__(self) -> int:
@@ -184,7 +183,7 @@ class View:
         self._peers[peer] = self._peers.pop(peer)
 
     def bury(self, now: Instant, known: Known) -> None:
-        """From here on the peer counts as dead."""
+        """Mark a peer as dead."""
         if known.gone_at is None:
             known.gone_at = now
             self.touch(known)
@@ -199,7 +198,7 @@ class View:
         return found[::-1][:most]
 
     def closest(self, target: int, count: int, fit: Callable[[Known], bool]) -> list[Known]:
-        """The fitting peers whose ids are closest to a place, the closest first."""
+        """Returns the ``count`` peers that pass ``fit`` and are closest to ``target`` by XOR distance, the closest first."""
         places = self._places
         # Ids that begin with the same bits are next to each other, and closer than all others.
         bits = max(0, len(places).bit_length() - count.bit_length())
@@ -214,10 +213,7 @@ class View:
             bits -= 1
 
     def sweep(self, now: Instant, keep: Callable[[PeerId], bool]) -> None:
-        """Forget records that are too old for anybody to pass them on, except those to ``keep``.
-
-        Dead ones are kept for longer, because clocks may differ, so that an old copy does not make them alive.
-        """
+        """Drop expired records, except those to ``keep``. Dead peers stay longer, so that an old copy cannot revive them if clocks differ."""
         lifetime_s = self._limits.record_lifetime_s
         for peer, known in list(self._peers.items()):
             if now - known.born > (1.1 * lifetime_s if known.gone else lifetime_s) and not keep(peer):
@@ -228,8 +224,7 @@ class View:
         del self._places[bisect_left(self._places, (known.place, peer))]
 
     def _make_room(self, new: Known) -> bool:
-        """Drop a peer that is dead, in a crowded network, or at a distance at which many are known. Returns ``False`` if that is the
-        new one."""
+        """Evict a peer that is dead, in a crowded subnet, or at a distance at which many are known. Returns False if that is ``new``."""
         peers = [*self._peers.values(), new]
         distances = [(known.place ^ self._me).bit_length() for known in peers]
         networks = [network_of(known.record.addresses) for known in peers]

@@ -1,1 +1,1 @@
-"""Where asyncio begins: the driver around a state machine, its ports, the compute thread, local networks."""
+"""The asyncio side of a process: the driver around a state machine, its ports, compute workers, and local networks of processes."""

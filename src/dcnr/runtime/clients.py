@@ -1,4 +1,4 @@
-"""Calls of clients that wait for the answers of a state machine."""
+"""Bridges the RPCs of clients to a state machine: posts them as events and waits for the replies."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class _ClientStream:
 
 
 class PendingCalls:
-    """Implements :class:`~dcnr.runtime.ports.ClientCalls`."""
+    """The client RPCs that wait for a reply of the state machine. Implements :class:`~dcnr.runtime.ports.ClientCalls`."""
 
     def __init__(self, limits: Limits, post: Callable[[Event], None]) -> None:
         self._limits = limits

@@ -11,14 +11,12 @@ from dcnr.errors import InvalidData
 from dcnr.session.dataset import COLUMN_DTYPES
 
 ROUNDING_REMEDY = "use a larger unit, such as thousands, or accept the rounding with astype()"
-"""For whole numbers in an array."""
+"""Advice in the error for an array whose integers a float dtype would round."""
 
 
 def standard(where: str, values: NDArray[Any]) -> NDArray[np.generic]:
-    """Integers and booleans as int64, float16 as float32, float32 and float64 as they are, in the machine's byte order.
-
-    Raises :class:`InvalidData` for everything else.
-    """
+    """Normalize the dtype: integers and booleans to int64, float16 to float32, and native byte order. float32 and float64 stay. Raises
+    :class:`InvalidData` for all other dtypes."""
     if values.dtype == np.uint64 and values.size and int(values.max()) > np.iinfo(np.int64).max:
         raise InvalidData(f"{where} has numbers beyond int64")
     if values.dtype.kind in "iub":
@@ -31,7 +29,7 @@ def standard(where: str, values: NDArray[Any]) -> NDArray[np.generic]:
 
 
 def converted(where: str, values: NDArray[np.generic], dtype: np.dtype[Any]) -> NDArray[np.generic]:
-    """Convert a column. Real numbers may be rounded; a conversion between whole and real numbers must be exact."""
+    """Cast a column to ``dtype``. Floats may be rounded; a cast between integers and floats must be exact."""
     given: Any = values
     with np.errstate(all="ignore"):
         made = given.astype(dtype, copy=False)
@@ -41,7 +39,7 @@ def converted(where: str, values: NDArray[np.generic], dtype: np.dtype[Any]) -> 
             case "f", _:
                 kept = (given == np.trunc(given)) & (np.abs(given) < 2.0**63)
             case _, "f":
-                # Up to this limit the dtype has every whole number.
+                # Up to this limit the dtype has every integer.
                 most = 2 ** (np.finfo(dtype).nmant + 1)
                 kept = (given >= -most) & (given <= most)
             case _:
@@ -52,7 +50,7 @@ def converted(where: str, values: NDArray[np.generic], dtype: np.dtype[Any]) -> 
 
 
 def changed(values: NDArray[Any], dtype: str) -> NDArray[np.bool_]:
-    """Which whole numbers in an int64 array the real ``dtype`` does not represent exactly."""
+    """Returns a mask of the values in an int64 array that the float ``dtype`` does not represent exactly."""
     made = values.astype(dtype)
     # Rounding may give 2**63, which int64 does not have.
     inside = (made >= -(2.0**63)) & (made < 2.0**63)
@@ -63,11 +61,8 @@ def changed(values: NDArray[Any], dtype: str) -> NDArray[np.bool_]:
 def exactly(
     where: str, values: NDArray[Any], dtype: np.dtype[Any], remedy: str, *, rounds: bool = True
 ) -> NDArray[Any]:
-    """Convert whole numbers without a change, and real ones to whole ones. Raises :class:`InvalidData` with a ``remedy`` if a
-    number would change.
-
-    Real numbers are rounded to another precision. ``rounds`` false: whole ones among them must not change.
-    """
+    """Cast to ``dtype`` so that no integer changes, or raise :class:`InvalidData` with ``remedy``. A cast of floats to integers must be
+    exact too. Floats are rounded to another precision; without ``rounds``, those with an integer value must not change."""
     if dtype.kind != "f":
         return converted(where, values, dtype)
     if values.dtype.kind != "f":

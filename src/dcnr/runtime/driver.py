@@ -1,8 +1,6 @@
-"""The asyncio shell around one state machine: queues events, performs effects and sets one timer.
+"""The asyncio shell around one state machine: queues events, performs effects in tasks and keeps one :class:`~dcnr.machine.Tick` timer.
 
-All decisions are in the state machine. The driver has an ordered queue of events, one :class:`~dcnr.machine.Tick` timer, and the
-tasks that perform effects. Events that occur while effects are being performed wait in
-the queue, so the state machine is never called recursively.
+All decisions are in the state machine. Events that occur while effects are performed wait in order, so it is never called recursively.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ def _accept(peer: PeerId, frame: TensorFrame) -> str | None:
 
 @dataclass(slots=True, kw_only=True)
 class Ports:
-    """The adapters of one role. Those that a role does not need are ``None``."""
+    """The I/O implementations that a driver uses. Those that its role does not need are ``None``."""
 
     links: Links
     home: Home
@@ -52,13 +50,13 @@ class Ports:
     workers: Sequence[ThreadWorker | ProcessWorker] = ()
     check_frame: Callable[[PeerId, TensorFrame], str | None] = _accept
     complete: Callable[[Message], Message] = _unchanged
-    """Adds resident memory to a reply, which a state machine cannot know."""
+    """Hook that adds the process's resident memory to a reply, which a state machine cannot know."""
     # For PNodes.
     transfer: ObjectTransfer | None = None
     return_memory: Callable[[], None] | None = None
     """Called when a session has ended here, to release its memory."""
     admit: Callable[[SessionId, str], None] | None = None
-    """Lets other PNodes with a token store states of a session here and read them."""
+    """Authorizes other PNodes with a token to write and read states of a session here."""
     servings: InferenceService | None = None
     register: Callable[[str], Awaitable[Registered]] | None = None
     """The unary call ``Membership.Register`` at an address."""
@@ -72,8 +70,8 @@ class Ports:
 class Driver:
     """Runs one state machine until it emits ``Exit``. Implements ``LinkEvents``; ``clients`` implements ``ClientCalls``.
 
-    It is created before the adapters that report to it, and before the state machine, which needs their address. They are passed to
-    :meth:`run`. Earlier events wait.
+    It is created before the I/O code that reports to it, and before the state machine, which needs its address. Both are passed to
+    :meth:`run`; earlier events wait.
     """
 
     def __init__(self, table: CountedTable, limits: Limits) -> None:

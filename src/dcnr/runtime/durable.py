@@ -1,7 +1,5 @@
-"""What home folders and the folder store need from a file system: writes that survive a power failure, and locks.
-
-Some file systems lack a part of it. Then everything works as far as they allow, and the log says once what is missing.
-"""
+"""Durable file writes and file locks, for home folders and the folder store. Where a file system lacks one of them, everything works as far
+as it allows, and the log says once what is missing."""
 
 from __future__ import annotations
 
@@ -23,25 +21,25 @@ if TYPE_CHECKING:
     from dcnr.runtime.ports import Content
 
 PIECE_BYTES = 1 << 20
-"""Large enough for the speed of disks and hashes, and small for any memory."""
+"""Block size for reading and hashing: large enough for the speed of disks and hashes, and small for any memory."""
 TEMPORARY = ".{}." + "[0-9a-f]" * 8
 """A glob pattern for the temporary files of :func:`replacing`, to be formatted with a pattern for the name."""
 _UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
-"""What a file system answers that cannot do what it is asked for."""
+"""Error numbers by which a file system says that it does not support an operation."""
 _warned: set[tuple[int, str]] = set()
-"""Which file systems lack what, as far as the log says it."""
+"""Pairs of a device and a missing feature that have been logged already."""
 
 logger = logging.getLogger(__name__)
 
 
 def pieces(data: Content) -> Iterator[bytes]:
-    """All bytes in order, of which one piece is in memory at a time."""
+    """Iterate over ``data`` in blocks, so that only one is in memory at a time."""
     for start in range(0, len(data), PIECE_BYTES):
         yield data[start : start + PIECE_BYTES]
 
 
 def sync_file(descriptor: int) -> bool:
-    """Write a file's bytes to the medium. Returns whether its file system can do that. Raises ``OSError``."""
+    """fsync a file. Returns whether its file system supports that. Raises ``OSError``."""
     if sys.platform == "darwin":
         # macOS's fsync stops at the drive's own cache; this one does not. Some file systems (SMB, NTFS, ZFS) do not have
         # it; for them fsync does what can be done, and tells a disk that is full or broken (SQLite does the same).
@@ -58,7 +56,7 @@ def sync_file(descriptor: int) -> bool:
 
 
 def sync_folder(folder: Path) -> None:
-    """Write the names in a folder to the medium. Raises ``OSError``."""
+    """fsync a folder, which makes its entries durable. Raises ``OSError``."""
     if sys.platform == "win32":
         return  # Windows cannot open a folder; NTFS journals its entries.
     descriptor = os.open(folder, os.O_RDONLY)
@@ -70,11 +68,10 @@ def sync_folder(folder: Path) -> None:
 
 
 def lock(descriptor: int, path: Path, *, wait: bool = False) -> bool:
-    """Lock the file at ``path`` until it is closed or this process ends. It must be open for writing: NFS refuses other files (flock(2)),
-    and so every folder.
+    """Take an exclusive lock until the file is closed or this process ends. Returns False if the file system has no locks.
 
-    Raises ``BlockingIOError`` if another process holds the lock and ``wait`` is false, and ``OSError``. Returns whether the file is
-    locked, because some file systems have no locks.
+    The file must be open for writing: NFS refuses other files (flock(2)), and so every folder. Raises ``BlockingIOError`` if another
+    process holds the lock and ``wait`` is false, and ``OSError``.
     """
     if sys.platform == "win32":
         return True  # Windows does not delete files that are open.
@@ -97,10 +94,7 @@ def warn_unsupported(descriptor: int, path: Path, what: str) -> None:
 
 
 def replace_durably(path: Path, data: bytes) -> None:
-    """Replace a file atomically and durably: write a temporary file, sync it, rename it, and sync the folder.
-
-    Raises ``OSError``; then the old file is unchanged.
-    """
+    """Replace a file atomically and durably: write, fsync, rename, fsync the folder. Raises ``OSError``; then the old file is unchanged."""
     replace_whole(path, data, durable=True)
 
 
@@ -112,8 +106,7 @@ def replace_whole(path: Path, data: bytes | memoryview, *, durable: bool = False
 
 @contextlib.contextmanager
 def replacing(path: Path, *, durable: bool = False) -> Iterator[BinaryIO]:
-    """The same for data that arrive in parts: a file to write them to, which replaces ``path`` at the end of the block. After an
-    exception the old file is unchanged."""
+    """Yield a temporary file that atomically replaces ``path`` at the end of the block. After an exception the old file is unchanged."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         with open(temporary, "xb") as file:

@@ -1,9 +1,7 @@
-"""Child processes that start in a fraction of a second: a server has loaded their code, and forks itself for each of them.
+"""Fork servers: child processes start in a fraction of a second, because a server has preloaded their code and forks itself.
 
-To import torch takes seconds of computing. Here that is done once, for all PNodes and their restarts, and they share the memory.
-A process with threads or with gRPC cannot be forked, so the server is a program of its own, ``cli/processes/fork_server.py``.
-
-Only Linux has what this needs. Elsewhere, every child is a new program.
+Importing torch takes seconds. Here it happens once for all PNodes and their restarts, which share the memory. A process with threads or
+gRPC cannot fork, so the server is a separate program, ``cli/processes/fork_server.py``. Outside Linux, every child is a new program.
 """
 
 from __future__ import annotations
@@ -26,21 +24,20 @@ from dcnr.errors import Unavailable
 
 SERVER = "dcnr.cli.processes.fork_server"
 ORCHESTRATOR, PNODE, PORTABLE_PNODE = "orchestrator", "pnode", "portable-pnode"
-"""What a server has loaded: its argument."""
+"""The sets of modules that a fork server can preload; one of them is its argument."""
 NUMBER = struct.Struct("i")
-"""Of the length of a request, a process id, and an exit code."""
+"""Encoding of the integers that a fork server exchanges: the length of a request, a process id, an exit code."""
 
 _READ_LATER = ("DCNR_", "AWS_", "XDG_", "PYTEST_")
-"""Prefixes of variables that nothing reads while it is loaded, as are those of proxies. With other values of the rest, a child needs
-another server."""
+"""Prefixes of environment variables that no import reads (like those of proxies). A child that differs in others needs another server."""
 _ALWAYS = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
-"""What every child has, because gRPC reads it while it is loaded. No process forks itself after it has used gRPC."""
+"""Environment of every child, which gRPC reads at import. No process forks after it has used gRPC."""
 _LOAD_TIMEOUT_S = 180.0
-"""A server answers when it has loaded its code: after 4 s alone, over 60 s were seen on two cores with a load of twelve."""
+"""Deadline for a fork server to load its code: that takes 4 s alone, and over 60 s were seen on two cores with a load of twelve."""
 
 
 class ChildProcess(Protocol):
-    """What a supervisor needs of a child: a part of :class:`subprocess.Popen`."""
+    """The subset of :class:`subprocess.Popen` that a supervisor needs."""
 
     pid: int
     returncode: int
@@ -63,9 +60,9 @@ class Forked:
         self.stdin: IO[bytes] | None = None
         self.stdout: IO[bytes] | None = None
         self._handle = handle
-        """Linux's descriptor of the process. Unlike the id, it never means another one."""
+        """The pidfd of the process. Unlike a process id, it is never reused."""
         self._status = status
-        """The end of a pipe from which the exit code comes."""
+        """Read end of the pipe on which the fork server sends the exit code."""
         self._lock = threading.Lock()
 
     def poll(self) -> int | None:
@@ -82,7 +79,7 @@ class Forked:
         with self._lock:
             if self.returncode is None:
                 code = os.read(self._status, NUMBER.size)
-                # Nobody knows it if the server was killed.
+                # The exit code is unknown if the server was killed.
                 self.returncode = NUMBER.unpack(code)[0] if code else -signal.SIGKILL
         return self.returncode
 
@@ -102,8 +99,7 @@ class Forked:
 
 
 class _ForkServer:
-    """A process that has loaded code and forks itself on request. ``control``: where it is asked. ``process``: ``None`` if another process
-    has started it."""
+    """Handle of one fork server. ``control``: the socket for requests. ``process``: ``None`` if another process has started it."""
 
     def __init__(self, control: socket.socket, process: subprocess.Popen[bytes] | None = None) -> None:
         control.settimeout(_LOAD_TIMEOUT_S)
@@ -112,15 +108,15 @@ class _ForkServer:
 
     @staticmethod
     def start(loaded: str, environment: Mapping[str, str]) -> _ForkServer:
-        """It ends with this process; what it has forked goes on."""
+        """Start a fork server. It ends with this process; the children that it has forked keep running."""
         control, child_end = socket.socketpair()
         with child_end:
-            # Its output is a socket, too: Python looks once whether it can seek in it, which no forked process can.
+            # stdout is a socket too: Python checks once whether it is seekable, which it is in no forked child.
             process = subprocess.Popen(
                 [sys.executable, "-P", "-m", SERVER, loaded],
                 stdin=child_end.fileno(),
                 stdout=child_end.fileno(),
-                stderr=subprocess.DEVNULL,  # What it cannot load, its children cannot either, and they say so.
+                stderr=subprocess.DEVNULL,  # Its children hit the same import errors, and report them.
                 env=environment,
                 process_group=0,
             )
@@ -129,8 +125,8 @@ class _ForkServer:
     def fork(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], files: Sequence[int]
     ) -> Forked:
-        """Like ``python -P -m MODULE ARGUMENTS`` in a process group of its own, with ``files`` as standard input, output and error.
-        Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
+        """Fork a child that runs like ``python -P -m MODULE ARGUMENTS`` in its own process group, with ``files`` as stdin, stdout and
+        stderr. Waits until the server has loaded its code. Raises ``OSError`` if it has ended."""
         request = {"module": module, "arguments": [*arguments], "environment": {**environment}, "folder": _folder()}
         data = json.dumps(request).encode()
         status, child_end = os.pipe()
@@ -157,7 +153,7 @@ class _ForkServer:
 
 
 def _folder() -> str:
-    """Where this process works; empty if somebody has deleted that folder."""
+    """Returns the working directory; empty if it was deleted."""
     try:
         return os.getcwd()
     except FileNotFoundError:
@@ -165,15 +161,15 @@ def _folder() -> str:
 
 
 class ForkServers:
-    """The servers of this process: one for orchestrators, and one for each way in which PNodes compute."""
+    """The fork servers of this process: one for orchestrators, and one for each way in which PNodes compute."""
 
     def __init__(self) -> None:
         self._servers: dict[tuple[str, ...], _ForkServer] = {}
         self._own: _ForkServer | None = None
-        """The one that has forked this process."""
+        """The fork server that has forked this process."""
         self._users = 0
         self._lock = threading.Lock()
-        """For these two. Nobody holds it while he waits."""
+        """Protects ``_servers`` and ``_users``. It is never held during a wait."""
 
     @contextlib.contextmanager
     def hold(self) -> Iterator[None]:
@@ -200,9 +196,8 @@ class ForkServers:
     def popen(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any], loaded: str | None
     ) -> ChildProcess:
-        """Like ``python -P -m MODULE ARGUMENTS`` in a process group of its own, with pipes for its input and output.
-
-        ``loaded``: what the server has loaded that forks it; ``None`` = start a new program. Raises :class:`Unavailable`."""
+        """Start a child like ``python -P -m MODULE ARGUMENTS`` in its own process group, with pipes for stdin and stdout. ``loaded``: the
+        preloaded modules of the server that forks it; ``None`` = start a new program. Raises :class:`Unavailable`."""
         environment = {**environment, **_ALWAYS}
         if loaded is None or not can_fork():
             return _program(module, arguments, environment, stderr)
@@ -217,13 +212,13 @@ class ForkServers:
         return _with_pipes(fork, stderr)
 
     def inherit(self, control: socket.socket) -> None:
-        """This process was forked by a server, which also forks others for it."""
+        """Use the fork server that has forked this process, at the socket ``control``, for further children."""
         self._own = _ForkServer(control)
 
     def popen_alike(
         self, module: str, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[Any]
     ) -> ChildProcess:
-        """Like :meth:`popen`. If this process was forked, the new one has loaded the same, and no server of its own is needed."""
+        """Start a child like :meth:`popen`, from the fork server of this process if it has one, so that no further server is needed."""
         own = self._own
         if own is not None:
             try:
@@ -256,7 +251,7 @@ def _program(
 
 
 def _with_pipes(fork: Callable[[Sequence[int]], Forked], stderr: IO[Any]) -> Forked:
-    """``fork`` gets standard input, output and error. Raises :class:`Unavailable`."""
+    """Call ``fork`` with new pipes for stdin and stdout, and with ``stderr``. Raises :class:`Unavailable`."""
     stdin, stdout = os.pipe(), os.pipe()
     try:
         process = fork((stdin[0], stdout[1], stderr.fileno()))
@@ -274,14 +269,14 @@ def _with_pipes(fork: Callable[[Sequence[int]], Forked], stderr: IO[Any]) -> For
 
 
 def _key(environment: Mapping[str, str], loaded: str) -> tuple[str, ...]:
-    """What distinguishes servers. Secrets are no part of it, so PNodes never have them in their memory."""
+    """Returns the key that selects a fork server. It contains no secrets, so PNodes never have them in their memory."""
     environment = {**environment, **_ALWAYS}
     read = (n for n in environment if not n.startswith(_READ_LATER) and not n.lower().endswith("_proxy"))
     return (loaded, *(f"{name}={environment[name]}" for name in sorted(read)))
 
 
 def computing(threads: int, portable: bool) -> str | None:
-    """What a process loads that computes in this way. ``None``: the libraries start threads, so it cannot be forked."""
+    """Returns the modules to preload for a PNode; ``None`` = its libraries start threads, so it cannot be forked."""
     if threads > 1:
         return None
     return PORTABLE_PNODE if portable else PNODE

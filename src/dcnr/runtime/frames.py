@@ -1,4 +1,4 @@
-"""Frames between a PNode and its worker processes: a kind, the number of an answer or a task, and bytes."""
+"""Framing on the pipes between a PNode and its worker processes: a kind, the number of an inference request or a task, and bytes."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ _HEAD = struct.Struct("<BQQ")
 HEAD_BYTES = _HEAD.size
 
 DATA = 0
-"""A question, or a part of its answer, as protobuf."""
+"""Frame with an inference request, or a part of its response, as protobuf."""
 END = 1
-"""The answer is complete, or nobody waits for it any more."""
+"""Frame that ends a request: the response is complete, or was canceled."""
 STATE = 2
-"""JSON: first what is to be served, then how the process is."""
+"""Frame with JSON: first the model to serve, then the status of the worker process."""
 PART = 3
-"""For another part of a split model, whose number this is, or from it."""
+"""Frame to or from another pipeline stage of a split model; its number is that of the stage."""
 AGAIN = 4
-"""JSON: the receipt of an answer whose tokens are to be drawn again, and parts of these tokens."""
+"""Frame with JSON for an audit: the receipt of a response whose tokens are to be sampled again, and parts of these tokens."""
 ALIVE = 5
-"""A keepalive. A serving process echoes it between two steps. A data-parallel worker sends it while it waits for a member of its group."""
+"""Keepalive frame. A serving process echoes it between two steps. A data-parallel worker sends it while it waits for a group machine."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:
@@ -27,7 +27,7 @@ def pack(kind: int, number: int, data: bytes = b"") -> bytes:
 
 
 def unpack(head: bytes) -> tuple[int, int, int]:
-    """Kind, number, and the number of bytes that follow."""
+    """Parse a frame header into kind, number and payload size."""
     kind, number, size = _HEAD.unpack(head)
     return kind, number, size
 

@@ -24,16 +24,15 @@ from dcnr.runtime.durable import sync_file, sync_folder
 
 _FROM = datetime.datetime(1970, 1, 1)
 _UNTIL = datetime.datetime(9999, 12, 31)
-"""Certificates are always valid, because the clocks of volunteers' machines may be wrong. Some begin with 1970."""
+"""End of the validity of certificates. They are valid at all times, because volunteers' clocks may be wrong; some begin with 1970."""
 _API_KEY = "dcnr-"
-"""The beginning of API keys, by which people and programs that look for leaked secrets recognise them."""
+"""Prefix of API keys, by which people and secret scanners recognize them."""
 
 
 class PrivateKey:
-    """An Ed25519 key. Implements :class:`~dcnr.membership.identity.Signer`."""
+    """An Ed25519 key, made from its private ``seed`` of 32 bytes. Implements :class:`~dcnr.membership.identity.Signer`."""
 
     def __init__(self, seed: bytes) -> None:
-        """``seed``: the private key, 32 bytes."""
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.key = self._key.public_key().public_bytes_raw()
 
@@ -42,7 +41,7 @@ class PrivateKey:
 
 
 def verify(key: bytes, signature: bytes, data: bytes) -> bool:
-    """See :data:`~dcnr.membership.identity.Verify`. A malformed key has no valid signature."""
+    """Whether ``signature`` is a valid Ed25519 signature of ``data``. A malformed key has no valid signature."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
     except (InvalidSignature, ValueError):
@@ -59,9 +58,8 @@ def open_key(path: Path) -> PrivateKey:
 
 
 def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
-    """The API keys in a file, one a line, and whether it was created, with a new key. Lines may be comments (#).
-
-    Raises :class:`Unavailable` if there is none, ``OSError``."""
+    """Read the API keys in a file, one a line (# begins a comment), and create the file with a new key if it is missing. Returns the keys
+    and whether it was created. Raises :class:`Unavailable` if it has no key, ``OSError``."""
     made = not path.exists()
     path.parent.mkdir(parents=True, exist_ok=True)
     lines = _read_private(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n".encode()).decode().splitlines()
@@ -72,8 +70,7 @@ def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
 
 
 def copy_key(source: Path, target: Path) -> PrivateKey:
-    """Copy a file with a key, for a backup or from one. Raises :class:`Unavailable` if the source is something else, and
-    ``FileExistsError`` if the target exists."""
+    """Copy a key file to or from a backup. Raises :class:`Unavailable` if the source is no key, ``FileExistsError`` if the target exists."""
     with open(source, "rb") as file:
         seed = file.read(33)
     if len(seed) != 32:

@@ -13,8 +13,8 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 @cache
 def alias() -> str:
-    """A name for this machine that is the same for all its processes until it is restarted. In a community it stands for the host name,
-    which often contains that of a person."""
+    """Returns a pseudonym of this machine that all its processes share until a reboot. In a community it replaces the host name, which
+    often contains the name of a person."""
     try:
         secret = _BOOT_ID.read_text()
     except OSError:  # Only Linux has it. The address of a network card is not known beyond the next router.

@@ -1,4 +1,4 @@
-"""The interfaces that a driver needs. Adapters implement them; the simulator replaces them."""
+"""The I/O interfaces that a driver needs. Transport, store and system implement them; the simulator replaces them."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class TensorTable(Protocol):
     def put(self, value: Any, count: int = 1) -> Handle: ...
 
     def get(self, handle: Handle) -> Any:
-        """Raises ``KeyError`` for a released handle, which is a bug."""
+        """Returns the value of a handle. Raises ``KeyError`` for a released one, which is a bug."""
         ...
 
     def hold(self, handle: Handle) -> None:
-        """Add a reference."""
+        """Increment the reference count of a value."""
         ...
 
     def release(self, handle: Handle) -> None:
@@ -46,7 +46,7 @@ class TensorTable(Protocol):
 
 
 class LinkEvents(Protocol):
-    """Events from the link adapter to the driver, on the loop's thread."""
+    """Callbacks from the link implementation to the driver, on the loop's thread."""
 
     def link_up(self, peer: PeerId, incarnation: Incarnation, role: str, address: str) -> None: ...
 
@@ -55,15 +55,13 @@ class LinkEvents(Protocol):
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None: ...
 
     def check_frame(self, peer: PeerId, frame: TensorFrame) -> str | None:
-        """Called with a frame's header (handle 0) before its bytes are kept. A returned reason refuses the bytes.
-
-        A refused frame is passed to :meth:`received` with handle 0, so that the state machine can answer it.
-        """
+        """Check a tensor frame's header (handle 0) before its bytes are kept. A returned reason refuses the bytes; the frame is then passed
+        to :meth:`received` with handle 0, so that the state machine can answer it."""
         ...
 
 
 class Links(Protocol):
-    """One bidirectional stream per pair of peers. All methods return at once."""
+    """The links of a process: one bidirectional stream per pair of peers. All methods return at once."""
 
     def send(self, peer: PeerId, message: Message) -> None:
         """Queue a message. Control messages overtake tensor chunks. Without a link the message is dropped."""
@@ -99,7 +97,7 @@ class Content(Protocol):
 
 
 class OpenFile(Content, Protocol):
-    """Those of a file that is open, and may be deleted meanwhile. Reading blocks."""
+    """The bytes of an open file, which may be deleted meanwhile. Reading blocks."""
 
     def close(self) -> None: ...
 
@@ -112,13 +110,13 @@ class ObjectTransfer(Protocol):
     async def get_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
-        """Read an object and check its sha256. ``address``: of another PNode, which is only tried again after progress."""
+        """Download an object and check its sha256. ``address``: of another PNode, which is only retried after progress."""
         ...
 
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
-        """Upload an object. ``address``: of another PNode, which is only tried again after progress."""
+        """Upload an object. ``address``: of another PNode, which is only retried after progress."""
         ...
 
 
@@ -129,7 +127,7 @@ class Home(Protocol):
     def peer(self) -> PeerId: ...
 
     def persist(self, key: str, data: bytes) -> None:
-        """Write data atomically and durably."""
+        """Write a small file in the home atomically and durably."""
         ...
 
     def load(self, key: str) -> bytes | None: ...
@@ -149,20 +147,20 @@ class Home(Protocol):
     def discard_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None: ...
 
     def delete(self, session: SessionId, objects: Sequence[Sha256], own: bool) -> None:
-        """Delete these snapshots; without ``own`` also those that are kept for other PNodes."""
+        """Delete these snapshots; without ``own`` also the peer snapshots with these hashes."""
 
     def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> AbstractContextManager[BinaryIO]:
-        """A file for the state of another PNode, which is kept if the block ends without an exception."""
+        """Yield a file for a peer snapshot (the state of another PNode), which is kept if the block ends without an exception."""
         ...
 
     def peer_snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
 
     def discard_peer_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None:
-        """Delete states that are kept for other PNodes."""
+        """Delete the session's peer snapshots, except those in ``keep``."""
         ...
 
     def retain(self, session: SessionId, step: int, sha256: Sha256, data: memoryview) -> None:
-        """Write a received tensor for an auditor, without fsync. It is dropped if too many are here."""
+        """Write a received tensor for an auditor, without fsync. It is dropped if the session's quota is used up."""
         ...
 
     def retained(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
@@ -180,23 +178,23 @@ class Home(Protocol):
         ...
 
     def weights(self, sha256: Sha256) -> str | None:
-        """The path of a file with weights that are served; ``None`` if it is missing or its hash is wrong."""
+        """Returns the path of a cached weights file for inference; ``None`` if it is missing or its hash is wrong."""
         ...
 
     def keep_weights(self, sha256: Sha256, data: Content) -> str:
-        """Write such a file. Returns its path."""
+        """Add a weights file to the cache. Returns its path."""
         ...
 
     def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
-        """Delete the files that were not used for the longest time, but not these, until the others have at most so many bytes."""
+        """Evict the least recently used weights files, except ``keep``, until the others have at most ``most_bytes``."""
         ...
 
 
 class Objects(Protocol):
-    """The objects of sessions in a home, for a process that computes for the one that has it. Calls block."""
+    """Access of a worker process to the objects of sessions in its PNode's home. Calls block."""
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
-        """Raises :class:`~dcnr.errors.ComputeError` if it is missing or damaged."""
+        """Read an object. Raises :class:`~dcnr.errors.ComputeError` if it is missing or damaged."""
         ...
 
     def write(self, session: SessionId, data: Content) -> Sha256:
@@ -205,14 +203,14 @@ class Objects(Protocol):
 
 
 Parcel = tuple[str, Sequence[Any]]
-"""A call between the machines of a group, or its answer: JSON, and contents. Those that have arrived are of the type ``bytearray``."""
+"""Request or response of an RPC within a group: a JSON header and binary payloads, which arrive as ``bytearray``."""
 
 
 class MemberCalls(Protocol):
-    """The connection from the leader of a group to a member. Calls block, and may come from several threads."""
+    """RPC client of a group's leader for one group machine. Calls block, and may come from several threads."""
 
     def call(self, parcel: Parcel) -> Parcel:
-        """Raises :class:`~dcnr.errors.ComputeError` if it fails there, and :class:`~dcnr.errors.Unreachable`."""
+        """Make one RPC. Raises :class:`~dcnr.errors.ComputeError` if it fails remotely, and :class:`~dcnr.errors.Unreachable`."""
         ...
 
     def close(self) -> None: ...
@@ -228,34 +226,32 @@ class Store(Protocol):
         ...
 
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
-        """Like :meth:`create`, chunk by chunk. The object is not visible until all bytes have arrived and have hash ``sha256``.
-
-        Raises :class:`CorruptObject` for a wrong hash, and the exceptions of ``chunks``. In both cases nothing is stored.
-        """
+        """Create an object from a stream. It is not visible until all bytes have arrived and have hash ``sha256``. Raises
+        :class:`CorruptObject` for a wrong hash, and the exceptions of ``chunks``; then nothing is stored."""
         ...
 
     async def size(self, key: str) -> int:
-        """Size in bytes."""
+        """Returns the size of an object in bytes."""
         ...
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes: ...
 
     async def sha256(self, key: str) -> Sha256:
-        """The hash of an object's bytes, read anew, of which only a part is in memory at a time."""
+        """Read an object again, piece by piece, and return its hash."""
         ...
 
     async def signed_get(self, key: str, valid_s: float) -> str | None:
-        """A URL with which anybody can GET the object for a limited time; ``None`` if the store has no such URLs."""
+        """Returns a presigned URL with which anybody can GET the object for ``valid_s``; ``None`` if the store has no such URLs."""
         ...
 
     async def put_hint(self, key: str, data: bytes) -> None:
-        """Write or replace an object. For hints only."""
+        """Write or overwrite an object without the guarantees of :meth:`create`. Only for leases and other advisory data."""
         ...
 
     async def delete(self, key: str) -> None: ...
 
     async def list(self, prefix: str) -> list[str]:
-        """Names with a prefix, ascending. New names may be missing."""
+        """List the keys with a prefix, ascending. New keys may be missing."""
         ...
 
 
@@ -263,7 +259,7 @@ class ClientCalls(Protocol):
     """Passes clients' calls from the services of an orchestrator to its state machine."""
 
     async def call(self, message: Message, *, local: bool = False) -> Message:
-        """``local``: the call came from a loopback address."""
+        """Pass a unary call to the state machine and return its reply. ``local``: the call came from a loopback address."""
         ...
 
     def stream(self, message: Message) -> AsyncIterator[Message]: ...
@@ -271,7 +267,7 @@ class ClientCalls(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnData:
-    """A column of rows as bytes, in the answer of a data service."""
+    """One column of a batch of examples as bytes, in the response of a data service."""
 
     name: str
     shape: tuple[int, ...]
@@ -283,11 +279,8 @@ class ObjectService(Protocol):
     """A service that stores and returns objects, without the transport."""
 
     async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
-        """Size in bytes of an object, and its chunks from ``start``.
-
-        Raises :class:`CorruptObject` after the last chunk if the hash is wrong. With a ``start``, only the reader can check it.
-        Keys are those in the store: ``sessions/<id>/objects/<sha256>.safetensors`` or a dataset's shard.
-        """
+        """Returns the size of an object in bytes, and its chunks from ``start``. ``key``: as in the store, of a session's object or a
+        shard. Raises :class:`CorruptObject` after the last chunk if the hash is wrong; with a ``start``, only the reader can check it."""
         ...
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
@@ -295,10 +288,8 @@ class ObjectService(Protocol):
         ...
 
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
-        """Store an object. Refuses bytes whose hash is not the sha256 in ``key``.
-
-        Succeeds if the object already exists; then ``chunks`` may not be read to the end.
-        """
+        """Store an object. Refuses bytes whose hash is not the sha256 in ``key``. Succeeds if the object already exists; then ``chunks``
+        may not be read to the end."""
         ...
 
 
@@ -355,22 +346,16 @@ class DataService(ObjectService, Protocol):
 
 
 class Tables(Protocol):
-    """Tables that stay where they are (:class:`~dcnr.session.origin.Origin`)."""
+    """Reader of remote tables, which are not copied into the store (:class:`~dcnr.session.origin.Origin`)."""
 
     async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
-        """A range of a shard, whose hash was checked; ``None`` = to its end.
-
-        Raises :class:`~dcnr.errors.CorruptObject` if the file has changed, :class:`~dcnr.errors.Refused` if it may not be
-        read, and :class:`~dcnr.errors.StoreUnavailable` if it cannot be read now.
-        """
+        """Read a byte range of a shard whose hash was checked; ``length`` ``None`` = to its end. Raises :class:`~dcnr.errors.CorruptObject`
+        if the file has changed, :class:`~dcnr.errors.Refused` if it may not be read, :class:`~dcnr.errors.StoreUnavailable` if not now."""
         ...
 
     async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
-        """Read some rows of these columns, as many of them as a client waits for.
-
-        Raises :class:`~dcnr.errors.InvalidData` if a column cannot be read as the manifest says, and the errors of
-        :meth:`shard`.
-        """
+        """Test-read as many rows of these columns as a client can wait for. Raises :class:`~dcnr.errors.InvalidData` if a column does not
+        match the manifest, and the errors of :meth:`shard`."""
         ...
 
 

@@ -1,7 +1,4 @@
-"""Reads the rows of a PNode's next microbatches together with those that it needs now.
-
-Rows of text are small, so most of the cost of a call to the data service does not depend on their number.
-"""
+"""Prefetches the examples of a PNode's next microbatches: text is small, so a call to the data service has a mostly fixed cost."""
 
 from __future__ import annotations
 
@@ -21,28 +18,28 @@ from dcnr.runtime.ports import ObjectTransfer, TensorTable
 from dcnr.session.rows import RowOrder
 
 BUFFERS_MOST = 8
-"""Number of sessions whose rows are kept. A session that has ended makes room for the next one."""
+"""Number of sessions with a prefetch buffer; the least recently used buffer is evicted."""
 ROWS_MOST = 1000
-"""Finding the order of so many takes some 10 ms."""
+"""Most examples in one prefetch: computing the order of so many takes some 10 ms."""
 _UNREADABLE = (CorruptObject, InvalidData, NotFound)
-"""Errors that may concern only the rows that are not needed yet."""
+"""Errors that may concern only the prefetched examples, and not those that are needed now."""
 
 
 @dataclass(slots=True)
 class _RowBuffer:
-    """The rows that one session reads from one orchestrator."""
+    """The prefetched examples of one session from one orchestrator."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     row_bytes: int = 0
-    """Of all columns; 0 = not known yet."""
+    """Size of one example, summed over all columns; 0 = not known yet."""
     positions: dict[int, int] = field(default_factory=dict)
-    """The position of each row in ``columns``."""
+    """Position in ``columns`` of each example, by its index in the dataset."""
     columns: tuple[tuple[TensorRef, Any], ...] = ()
-    """Tensors with their references, whose handles are released."""
+    """One tensor per column, with its reference, whose handle is already released."""
 
 
 class RowPrefetcher:
-    """Keeps at most ``Limits.rows_ahead_bytes`` of each session."""
+    """Reads examples through a prefetch buffer of at most ``Limits.rows_ahead_bytes`` per session."""
 
     def __init__(self, table: TensorTable, limits: Limits) -> None:
         self._table = table
@@ -52,7 +49,7 @@ class RowPrefetcher:
     async def rows(
         self, transfer: ObjectTransfer, peer: PeerId, ref: RowsRef, order: RowOrder | None
     ) -> tuple[TensorRef, ...]:
-        """See :meth:`~dcnr.runtime.ports.ObjectTransfer.rows`. ``order``: the rows that will be needed after those of ``ref``."""
+        """Returns one tensor per column for the examples of ``ref``. ``order``: the examples that will be needed next."""
         if order is None or not ref.rows:
             return await transfer.rows(peer, ref)
         buffer = self._buffer(peer, ref, order)
@@ -83,7 +80,7 @@ class RowPrefetcher:
     async def _read(
         self, buffer: _RowBuffer, transfer: ObjectTransfer, peer: PeerId, ref: RowsRef, ahead: Sequence[int]
     ) -> bool:
-        """Read the rows of ``ref`` and those ahead. False: some of them cannot be read."""
+        """Fill the buffer with the examples of ``ref`` and ``ahead``. Returns False if some of them cannot be read."""
         rows = tuple(dict.fromkeys((*ref.rows, *ahead)))
         try:
             tensors = await transfer.rows(peer, replace(ref, rows=rows))
@@ -101,7 +98,7 @@ class RowPrefetcher:
         )
 
     def _select(self, tensor: TensorRef, whole: Any, positions: Sequence[int]) -> TensorRef:
-        """A tensor of its own with some of the rows, as if only they had been read."""
+        """Copy some examples of a buffered column into a new tensor, as if only they had been read."""
         backend = self._table.backend
         source = backend.view(whole)
         size = len(source) // tensor.shape[0]

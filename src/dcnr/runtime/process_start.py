@@ -1,7 +1,5 @@
-"""The start time of a process, independent of the wall clock. Together with the process id it identifies a process.
-
-The usual start time is computed from the time of day at which the machine started, which changes when the clock is corrected.
-"""
+"""The start time of a process, independent of the wall clock. Together with the process id it identifies a process. The usual start time is
+derived from the machine's boot time, which shifts when the clock is corrected."""
 
 from __future__ import annotations
 
@@ -33,9 +31,8 @@ def start_of(pid: int) -> str:
 
 
 def is_start_of(pid: int, recorded: object) -> bool:
-    """Whether the process with this id is the one whose start was ``recorded``. Raises :class:`psutil.Error`.
-
-    Records of other versions have a number: the time of day."""
+    """Whether the process with this id is the one whose start was ``recorded`` (by other versions as a number: the wall-clock time). Raises
+    :class:`psutil.Error`."""
     if isinstance(recorded, int | float):
         return abs(psutil.Process(pid).create_time() - recorded) < _TOLERANCE_S
     return start_of(pid) == recorded

@@ -1,7 +1,5 @@
-"""Runs compute tasks in a process of their own, whose kernels and threads may be others than this one's.
-
-It starts with the first task, and ends with the one that it says is its last.
-"""
+"""Runs compute tasks in a worker process, whose kernels and thread count may differ from those of this process. The worker starts with the
+first task, and exits after the one that it reports as its last."""
 
 from __future__ import annotations
 
@@ -28,25 +26,26 @@ from dcnr.runtime.watchdog import Backoff, Watchdog, cpu_seconds
 logger = logging.getLogger(__name__)
 
 PROGRAM = "dcnr.roles.contributing"
-"""Whose process this is made for."""
+"""The module that the worker process runs."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _WorkerProcess:
     watchdog: Watchdog
     outbox: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
-    """Frames for it; ``None`` = it is to end."""
+    """Frames to write to the worker's stdin; ``None`` closes it, which ends the worker."""
     pending: dict[int, str] = field(default_factory=dict)
-    """Tasks without a result, with the names of their types."""
+    """Tasks without a result yet, each with the name of its type."""
     thread: threading.Thread | None = None
     process: ChildProcess | None = None
     watching: asyncio.Task[None] | None = None
 
 
 class ProcessWorker:
-    """Has the methods of :class:`~dcnr.runtime.worker.ThreadWorker`. Call them on the loop's thread, except :meth:`stop`.
+    """A compute worker in a child process, with the methods of :class:`~dcnr.runtime.worker.ThreadWorker`.
 
-    If the process dies or hangs, all its tasks fail, and the next one starts another process, which knows nothing of them.
+    Call them on the loop's thread, except :meth:`stop`. If the process dies or hangs, all its tasks fail, and the next task starts a fresh
+    process.
     """
 
     def __init__(
@@ -56,18 +55,17 @@ class ProcessWorker:
         unpack: Callable[[bytes], Any],
         limits: Limits = LIMITS,
     ) -> None:
-        """``start``: a process of :data:`PROGRAM`. ``pack`` makes
-        bytes of a task, ``unpack`` a result of bytes."""
+        """Starts no process yet. ``start`` spawns :data:`PROGRAM`, ``pack`` serializes a task, ``unpack`` deserializes a result."""
         self._start, self._pack, self._unpack = start, pack, unpack
         self._limits, self._backoff = limits, Backoff()
         self._child: _WorkerProcess | None = None
 
     def start(self, loop: asyncio.AbstractEventLoop, post: Callable[[Event], None]) -> None:
-        """``post`` is called on the loop's thread with each outcome."""
+        """Attach the worker to the event loop, on whose thread ``post`` is called with each outcome."""
         self._loop, self._post = loop, post
 
     def submit(self, task: int, what: Any) -> None:
-        """The tensors of the task may be released afterwards."""
+        """Serialize and queue a task. Its tensors may be released afterwards."""
         if self._child is None:
             child = self._child = _WorkerProcess(watchdog=Watchdog(self._limits, self._backoff))
             child.thread = threading.Thread(target=self._run, args=(child,), name="computing process", daemon=True)
@@ -105,7 +103,7 @@ class ProcessWorker:
                     self._ended(child, reason)
 
     def _run(self, child: _WorkerProcess) -> None:
-        """The thread of a process: starts it, and reads what it says until it ends."""
+        """Body of the reader thread: starts the worker process, and reads its frames until it ends."""
         reason = ""
         try:
             child.process = self._start()
@@ -135,7 +133,7 @@ class ProcessWorker:
             return
         if task not in child.pending:  # It has failed already, because the process was killed.
             return
-        if kind == frames.STATE:  # It ends after this.
+        if kind == frames.STATE:  # The worker exits after this result.
             self._forget(child)
         child.watchdog.finished(child.pending.pop(task))
         if kind == frames.END:
@@ -157,7 +155,7 @@ class ProcessWorker:
 
 
 def _inherit_niceness(pid: int) -> None:
-    """Let a process leave the processor to others as this one does: those that are forked do not inherit it."""
+    """Give a child the niceness of this process, which the children of a fork server do not inherit."""
     if sys.platform != "win32":
         niceness = os.getpriority(os.PRIO_PROCESS, 0)
         with contextlib.suppress(ProcessLookupError):  # It has ended.

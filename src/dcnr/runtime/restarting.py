@@ -9,12 +9,11 @@ from dataclasses import dataclass, field
 from dcnr.runtime.supervisor import Child, LocalNetwork
 
 _RESTART_PAUSE_S = 1.0
-"""Pause before a dead process is restarted. It doubles each time the process ends immediately. After SIGTERM there is no
-pause."""
+"""Backoff before a dead process is restarted. It doubles with each early exit. After SIGTERM there is none."""
 _EARLY_EXIT_S = 10.0
-"""A process that ends within this time after its start has ended immediately."""
+"""An exit within this time after the start counts as an early exit."""
 _EARLY_EXITS_MOST = 5
-"""After this many immediate ends in a row, a process is not restarted any more."""
+"""After this many early exits in a row, a process is not restarted any more."""
 
 
 @dataclass(slots=True)
@@ -22,7 +21,7 @@ class Restarts:
     """Decides when a child that has ended is restarted. It does not read a clock."""
 
     early_exits: int = 0
-    """Number of consecutive ends immediately after a start."""
+    """Number of consecutive exits right after a start."""
 
     def pause_s(self, *, code: int, was_ready: bool, lived_s: float) -> float | None:
         """Pause before the restart; ``None`` = no restart. ``code`` is the exit code, or minus the number of a signal."""
@@ -38,7 +37,7 @@ class Restarts:
 
 @dataclass(slots=True)
 class _Slot:
-    """A place in the network with its current process."""
+    """One supervised position in the local network, with its current process."""
 
     child: Child
     restarts: Restarts = field(default_factory=Restarts)
@@ -49,8 +48,8 @@ class _Slot:
 
 
 class Restarter:
-    """Restarts a network's children when they end, and reports it. Call :meth:`poll` often; it only waits if somebody has killed the
-    server from which processes are forked (:mod:`~dcnr.runtime.forks`)."""
+    """Restarts the children of a local network when they end, and reports it. Call :meth:`poll` often; it only blocks if the fork server
+    was killed (:mod:`~dcnr.runtime.forks`)."""
 
     def __init__(self, network: LocalNetwork, report: Callable[[str], None]) -> None:
         self._network = network

@@ -1,7 +1,7 @@
-"""Received tensors that a PNode keeps for auditors, until the steps to which they belong are settled.
+"""Keeps the tensors that a PNode has received for auditors, until their steps are settled.
 
-They are written in order, by a thread of their own, so that they delay neither fences nor snapshots. Several are written at once: to
-wake a thread for each of them would cost more than the writing.
+A dedicated thread writes them in order, so that they delay neither fences nor snapshots. Writes are batched, because waking the thread for
+each tensor would cost more than the write.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from dcnr.runtime.tensors import CountedTable
 logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0
-"""How long a tensor waits for others at most."""
+"""Longest time for which a tensor waits for its batch."""
 BATCH_BYTES = 16 << 20
-"""So many are written without waiting for more."""
+"""A batch of this size is written at once."""
 
 _Tensor = tuple[Retain, memoryview]
 
 
 class Retainer:
-    """See the module's docstring. Call it on the loop's thread."""
+    """Batched background writer of the received tensors that are kept for auditors. Call it on the loop's thread."""
 
     def __init__(self, home: Home, table: CountedTable, limits: Limits) -> None:
         self._home = home
@@ -37,7 +37,7 @@ class Retainer:
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "retained")
         self._unwritten: list[_Tensor] = []
         self._bytes = 0
-        """Of all that are in memory."""
+        """Total size of the tensors that are still in memory."""
         self._timer: asyncio.TimerHandle | None = None
 
     def keep(self, effect: Retain) -> None:
@@ -55,7 +55,7 @@ class Retainer:
             self._timer = self._loop.call_later(PAUSE_S, self.flush)
 
     def flush(self) -> None:
-        """Write what waits. Everything that this thread is asked for later finds it."""
+        """Submit the pending batch to the writer thread, so that all later operations of that thread see it."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -95,7 +95,7 @@ class Retainer:
         return await self._loop.run_in_executor(self._thread, self._home.retained, session, sha256)
 
     def stop(self) -> None:
-        """Call it when no tensor is used any more."""
+        """Stop the writer thread. Call it when no tensor is used any more."""
         if self._timer is not None:
             self._timer.cancel()
         self._thread.shutdown(wait=True, cancel_futures=True)

@@ -1,4 +1,4 @@
-"""Lets sessions have the weights of the release with which they began, without a copy."""
+"""Lets a session share the weights of the release from which it started, without a copy."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from dcnr.session.release import shared_key
 
 T = TypeVar("T")
 _REMEMBERED = 10_000
-"""Objects of which it is known where they are."""
+"""Most keys that are cached as shared with a release."""
 
 
 class SharedStore(SpaceWatch):
-    """The store as all parts of an orchestrator use it. An object that a session does not have is looked for among the weights of
-    releases. Its name is the hash, so these are the right bytes."""
+    """The orchestrator's view of its store: an object that a session lacks is looked up among the weights of releases. Objects are
+    content-addressed, so these are the right bytes."""
 
     _shared: frozenset[str] = frozenset()
-    """Objects of sessions that were found there."""
+    """Keys of session objects that were found among the weights of releases."""
 
     async def _read_or_shared(self, key: str, read: Callable[[str], Awaitable[T]]) -> T:
         other = shared_key(key)

@@ -43,7 +43,7 @@ class StoreEffects:
         self._limits = limits
         self._post = post
         self._hints: dict[str, bytes] = {}
-        """The newest hint for each key that is being written."""
+        """The newest value for each key whose overwrite is in progress."""
 
     async def ask(self, effect: StoreRequest) -> None:
         try:
@@ -95,7 +95,7 @@ class StoreEffects:
             await self._store.create_from(target, self._pieces(source), _hash_in(target))
 
     async def _copy_weights(self, source: str) -> tuple[Sha256, int]:
-        """Hash and size of the copy. The source is read twice, because the hash of the weights is the copy's name."""
+        """Copy the weights out of a state object, and return hash and size of the copy. It reads twice, because the hash names the copy."""
         try:
             opening, start = weights_only(await self._store.get(source, 0, HEADER_BYTES_MOST))
         except ValueError as error:
@@ -135,7 +135,7 @@ class StoreEffects:
                 logger.warning("%s could not be deleted: %s", key, error)
 
     async def hint(self, key: str, data: bytes, *, reported: bool = False) -> None:
-        """One write per key at a time, and of the waiting ones only the newest."""
+        """Overwrite a lease or other advisory object. Writes are coalesced: one per key at a time, and only the newest waiting value."""
         under_way = key in self._hints
         self._hints[key] = data
         if under_way:

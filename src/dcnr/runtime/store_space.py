@@ -15,11 +15,8 @@ _SESSION = re.compile(r"sessions/([^/]+)/")
 
 
 class SpaceWatch:
-    """A :class:`~dcnr.runtime.ports.Store` that passes every call to another one.
-
-    ``post`` gets :class:`~dcnr.machine.StoreSpace` whenever the store is too full for an object of a session, and when it
-    accepts this object later. Other objects prove nothing: a full store may still have room for small ones.
-    """
+    """A :class:`~dcnr.runtime.ports.Store` wrapper that posts :class:`~dcnr.machine.StoreSpace` when the store is too full for an object of
+    a session, and when it later accepts this object. Other objects prove nothing: a full store may still have room for small ones."""
 
     def __init__(self, store: Store, post: Callable[[Event], None]) -> None:
         self.url = store.url
@@ -32,7 +29,7 @@ class SpaceWatch:
     def _watched(self, key: str) -> Iterator[None]:
         match = _SESSION.match(key)
         if match is None:
-            yield  # The client that adds networks and data gets the error itself.
+            yield  # The client that adds models and data gets the error itself.
             return
         session = SessionId(match[1])
         try:

@@ -1,10 +1,8 @@
 """A local network in child processes: orchestrators on one store and PNodes, each with its own home.
 
-No child survives the parent, even after a SIGKILL: every child reads a pipe whose other end only the parent holds, and ends
-at its end of file. The parent never loads gRPC, so it can start processes at any time.
-
-:class:`LocalNetwork` starts and ends the children, :mod:`dcnr.runtime.restarting` restarts those that ended, and ``processes.json`` in the
-home lists them for other commands.
+No child survives the parent, even after a SIGKILL: each exits at the end of a pipe that only the parent holds. The parent never loads gRPC,
+so it can start processes at any time. :class:`LocalNetwork` starts and ends the children, :mod:`dcnr.runtime.restarting` restarts them, and
+``processes.json`` in the home lists them for other commands.
 """
 
 from __future__ import annotations
@@ -37,34 +35,34 @@ PROCESSES = "processes.json"
 """File in the home of a local network with its current processes."""
 
 _READY_TIMEOUT_S = 180.0
-"""A PNode imports torch and measures kernels: 3 s alone; over 60 s were seen on two cores with a load of twelve."""
+"""Deadline for a child to be ready. A PNode imports torch and measures kernels: 3 s alone, over 60 s on two cores with a load of 12."""
 _STOP_TIMEOUT_S = 5.0
 _LOG_TAIL_CHARACTERS = 2000
 _HOST_CHARACTERS = 20
-"""More would not fit into the names of PNodes."""
+"""Characters of the host name that fit into the default name of a PNode."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Child:
-    """A process of the network."""
+    """A supervised process of a local network: an orchestrator, a PNode or a gateway."""
 
     name: str
     home: Path
     process: ChildProcess
     lines: queue.Queue[bytes]
-    """Its first line on stdout, which reports that it is ready."""
+    """Receives the child's first line on stdout, which reports that it is ready."""
     started_at: float
     """Start time on the monotonic clock."""
     started: str
-    """See :mod:`~dcnr.runtime.process_start`."""
+    """Start time as the operating system records it, which detects a reused process id (:mod:`~dcnr.runtime.process_start`)."""
     log_from: int = 0
     """Position in the log file, in bytes, where the output of this process starts."""
     log_read: int = 0
-    """How many bytes of that output :meth:`new_log_lines` has returned."""
+    """Bytes of this process's log output that :meth:`new_log_lines` has already returned."""
     address: str = ""
-    """Its address for this machine; empty until it is ready."""
+    """Address at which this machine reaches the child; empty until it is ready."""
     listen: str = ""
-    """Where it listens for others."""
+    """Address on which the child listens for other machines."""
     peer: str = ""
     community: bool = False
     """Whether this orchestrator serves a community."""
@@ -73,7 +71,7 @@ class Child:
 
     @property
     def title(self) -> str:
-        """What messages call it: a PNode has the name that `dcnr nodes` shows. An invented name is only known once it is ready."""
+        """The child's name in messages; for a PNode the one that `dcnr nodes` shows. A generated name is only known once it is ready."""
         if self.pnode_name is None:
             return self.name
         shown = readable(self.pnode_name) or (self.peer and invented(self.peer))
@@ -93,11 +91,11 @@ class Child:
 
     @property
     def log(self) -> Path:
-        """File with its stderr."""
+        """The file that receives the child's stderr."""
         return self.home / "stderr.log"
 
     def poll_ready(self, timeout_s: float = 0.0) -> bool:
-        """Wait for at most ``timeout_s``. Returns whether the process is ready."""
+        """Returns whether the child has reported that it is ready, after waiting for at most ``timeout_s``."""
         if not self.ready:
             try:
                 line = self.lines.get(timeout_s > 0, timeout_s or None)
@@ -113,15 +111,15 @@ class Child:
         return self.ready
 
     def log_tail(self) -> str:
-        """The last lines of its log."""
+        """Returns the last lines of the child's stderr."""
         return self.log_text()[-_LOG_TAIL_CHARACTERS:].strip()
 
     def log_text(self) -> str:
-        """Its warnings and errors."""
+        """Returns all that this process has written to stderr: its warnings and errors."""
         return self.log.read_bytes()[self.log_from :].decode(errors="replace")
 
     def new_log_lines(self) -> list[str]:
-        """The complete lines of its log since the last call."""
+        """Returns the complete lines that the child has written to stderr since the last call."""
         try:
             with self.log.open("rb") as log:
                 log.seek(self.log_from + self.log_read)
@@ -137,33 +135,32 @@ class Child:
         self.reap(None)
 
     def reap(self, timeout_s: float | None) -> None:
-        """Wait for its end. Raises :class:`subprocess.TimeoutExpired`."""
+        """Wait for the child to exit, and close its pipe. Raises :class:`subprocess.TimeoutExpired`."""
         self.process.wait(timeout_s)
         assert self.process.stdin is not None
         self.process.stdin.close()
 
 
 LOOPBACK = ("127.", "localhost:", "[::1]:")
-"""How addresses begin that only this machine reaches."""
+"""Prefixes of loopback addresses."""
 
 
 class LocalNetwork:
-    """``with LocalNetwork(home, pnodes=3) as net:`` starts all processes and waits until they are ready.
+    """A network of child processes on this machine. ``with LocalNetwork(home, pnodes=3) as net:`` starts them and waits until all are
+    ready.
 
-    ``home`` contains ``orchestrator/`` (further ones: ``orchestrator-1/`` and so on), ``store/`` and ``pnode-<i>/``. A
-    network with an existing ``home`` continues with its data. ``store`` replaces the folder in the home. ``listen`` is the
-    first orchestrator's address; the others use free ports of 127.0.0.1. ``community``: the processes are members of a community,
-    which they are anyway if other machines reach ``listen``. ``strangers``: PNodes of a
-    community, by number, that no operator certifies, each with the kind of its misbehaviour (`dcnr pnode --misbehave`) or ''. For
-    misbehaviour, a test network is founded. ``pnode_listen``: the address of the PNodes with a
-    range of ports, as for `dcnr pnode --listen`; ``None`` = the default there. ``cuttable``: connections of PNodes pass through a
-    :class:`~dcnr.runtime.switch.Switch` in this process, which makes them slower. ``upnp``: the router is asked to pass
-    connections on to the orchestrator. ``data_from``: hosts, separated by commas,
-    from which the processes may read data; if ``cuttable``, only orchestrators do. ``low_priority``: PNodes leave the processor to
-    other programs. ``name``: of the machine; its PNodes are called NAME-0, NAME-1 and so on. ``on_start`` is called with each process
-    when it is started and again when it is ready, but not for later restarts. ``gateway``: options of a `dcnr gateway` for this network;
-    empty = there is none. Raises :class:`Unavailable` with the end
-    of a child's log if it cannot start, for example because a port is in use; then no process is left running.
+    ``home`` contains ``orchestrator/`` (then ``orchestrator-1/`` and so on), ``pnode-<i>/`` and, unless ``store`` is given, ``store/``; an
+    existing one is continued. Raises :class:`Unavailable` with the end of a child's log if it cannot start; then no process is left.
+
+    - ``listen``: the first orchestrator's address; the others use free ports of 127.0.0.1. ``upnp``: map its port at the router.
+    - ``community``: the processes form a community, as they do anyway if other machines reach ``listen``.
+    - ``strangers``: untrusted PNodes by number, each with its `dcnr pnode --misbehave` or ''. Misbehavior founds a test network.
+    - ``pnode_listen``: address and port range of the PNodes, as for `dcnr pnode --listen`; ``None`` = the default there.
+    - ``cuttable``: connections of PNodes pass through a :class:`~dcnr.runtime.switch.Switch` in this process, which is slower.
+    - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
+    - ``low_priority``: PNodes yield the CPU to other programs. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
+    - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
+    - ``gateway``: options of a `dcnr gateway` for this network; empty = there is none.
     """
 
     main: ClassVar[str] = "dcnr.cli.main"
@@ -198,16 +195,16 @@ class LocalNetwork:
         self._pnodes_at_start = pnodes
         self._threads = threads
         self.portable = portable
-        """How PNodes compute that are started from here on."""
+        """Whether the PNodes that are started from now on use `--portable` kernels."""
         self._store = store or str(self.home / "store")
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
         """Where each orchestrator listens."""
         self._community = community or bool(strangers) or not listen.startswith(LOOPBACK)
         self._untrusted = strangers or {}
         self._commands = ["127.0.0.1:0" if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
-        """The address of the orchestrator of a community for this machine."""
+        """Loopback addresses on which the orchestrators of a community accept commands from this machine."""
         self._invite = self._untrusted_invite = ""
-        """Of a community: by it, the PNodes join. An operator only certifies those that join by the first one."""
+        """Invites with which the PNodes join a community: the first for trusted PNodes, the second for untrusted ones."""
         self._memory_bytes = memory_bytes
         self._pnode_listen = pnode_listen
         self._cuttable = cuttable
@@ -220,16 +217,15 @@ class LocalNetwork:
         self._on_start = on_start
         self._gateway = gateway
         self._first_number = first_number
-        """In the names of PNodes."""
+        """Number in the name of the first PNode."""
         self._switch: Switch | None = None
         self._exit_stack = ExitStack()
         self._recorded = False
         self.orchestrators: list[Child] = []
-        """PNodes by number. A killed one keeps its place until it is restarted."""
         self.pnodes: list[Child] = []
-        """Likewise."""
+        """The PNodes by number. Like an orchestrator, a killed one keeps its slot until it is restarted."""
         self.gateways: list[Child] = []
-        """One or none."""
+        """The gateway process, if there is one."""
 
     def __enter__(self) -> Self:
         self.start()
@@ -285,7 +281,6 @@ class LocalNetwork:
 
     @property
     def orchestrator(self) -> Child:
-        """The first orchestrator."""
         if not self.orchestrators:
             raise Unavailable("the local network is not running")
         return self.orchestrators[0]
@@ -299,12 +294,12 @@ class LocalNetwork:
 
     @property
     def addresses(self) -> list[str]:
-        """Of the PNodes, by number."""
+        """The addresses of the PNodes, by number."""
         return [child.address for child in self.pnodes]
 
     @property
     def pids(self) -> list[int]:
-        """Of the PNodes, by number."""
+        """The process ids of the PNodes, by number."""
         return [child.pid for child in self.pnodes]
 
     # --- starting and killing ------------------------------------------------------------------------------
@@ -379,7 +374,7 @@ class LocalNetwork:
             (self.home / PROCESSES).unlink(missing_ok=True)
 
     def record(self) -> None:
-        """List the processes that compute and decide in :data:`PROCESSES` for other commands."""
+        """Write the orchestrators and PNodes to :data:`PROCESSES` for other commands."""
         children = [
             {
                 "name": child.name,
@@ -505,7 +500,7 @@ class LocalNetwork:
 
 
 def _invite(address: str, *, trusted: bool) -> str:
-    """Get an invite from an orchestrator of this machine. ``trusted``: this person certifies whoever joins by it."""
+    """Get an invite from an orchestrator of this machine. ``trusted``: PNodes that join with it are trusted, with this user as operator."""
     # PNodes may be added as long as the network runs.
     options = ("invite", "--uses", "1000", "--days", "36500", "--network", address, "--json")
     try:
@@ -518,7 +513,7 @@ def _invite(address: str, *, trusted: bool) -> str:
 
 
 def _output(*arguments: str) -> str:
-    """What a command prints. It runs in a child process, because this one must not load gRPC."""
+    """Run a `dcnr` command and return its stdout. It runs in a child process, because this one must not load gRPC."""
     with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
         process = FORK_SERVERS.popen("dcnr.cli.main", arguments, os.environ, stderr, ORCHESTRATOR)
         assert process.stdin is not None

@@ -1,10 +1,8 @@
-"""A relay for the connections of a local network's PNodes that can cut processes off from each other.
+"""A proxy for the connections of a local network's PNodes that injects network partitions and slow connections.
 
-PNodes use it as an HTTP proxy (``CONNECT``) with their name in its address, ``http://pnode-1@127.0.0.1:PORT``. A cut is
-like a pulled cable: no connection is refused or closed, but all bytes wait until the cut ends. It lasts as long as the
-connection that requested it, so it also ends with the requesting process.
-
-It can also simulate slow lines: each name then has its own line, which all its connections share.
+PNodes use it as an HTTP proxy (``CONNECT``) with their name in its address, ``http://pnode-1@127.0.0.1:PORT``. A cut is like a pulled
+cable: no connection is refused or closed, but all bytes wait. It lasts as long as the connection that requested it, so it also ends with
+the requesting process. Bandwidth and latency are simulated per name, for all connections of that name together.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from dcnr.errors import Unavailable
 
 _PIECE_BYTES = 1 << 18
 _SLOW_PIECE_BYTES = 1 << 12
-"""A slow line carries this much at a time, and little more waits before it."""
+"""Bytes that a throttled connection forwards at a time; little more is buffered before it."""
 _LATE_S = 0.005
 _TIMEOUT_S = 5.0
 _DONE = b"HTTP/1.1 200 OK\r\n\r\n"
@@ -30,10 +28,7 @@ _UNREACHABLE = b"HTTP/1.1 502 Bad Gateway\r\n\r\n"
 
 
 def cut(switch: str, name: str, address: str) -> socket.socket:
-    """Cut off the process that connects as ``name`` and listens at ``address``, until the returned socket is closed.
-
-    Raises :class:`Unavailable`.
-    """
+    """Partition the process ``name``, which listens at ``address``, until the returned socket is closed. Raises :class:`Unavailable`."""
     host, _, port = switch.rpartition(":")
     try:
         control = socket.create_connection((host, int(port)), _TIMEOUT_S)
@@ -47,7 +42,7 @@ def cut(switch: str, name: str, address: str) -> socket.socket:
 
 
 class _SlowDirection:
-    """One direction of a slow line."""
+    """Bandwidth limit and latency for one direction of a name's connections."""
 
     def __init__(self, bytes_per_s: float, delay_s: float) -> None:
         self._bytes_per_s = bytes_per_s
@@ -55,9 +50,9 @@ class _SlowDirection:
         self._free_at = 0.0
 
     async def carry(self, data: bytes, sink: asyncio.StreamWriter) -> None:
-        """Returns when the last byte is on its way; it arrives a delay later."""
+        """Forward ``data`` at the limited rate. Returns when the last byte is sent; it arrives one delay later."""
         loop = asyncio.get_running_loop()
-        # Timers are late by a millisecond or two, in which a line would have gone on.
+        # Timers fire a millisecond or two late, in which a real connection would have kept sending.
         self._free_at = max(self._free_at, loop.time() - _LATE_S) + len(data) / self._bytes_per_s
         await asyncio.sleep(self._free_at - loop.time())
         loop.call_later(self._delay_s, sink.write, data)
@@ -65,11 +60,8 @@ class _SlowDirection:
 
 
 class Switch:
-    """Listens on a free port of 127.0.0.1 from :meth:`start` to :meth:`stop`, on an event loop in its own thread.
-
-    Call each of the two once, in this order. ``bytes_per_s`` is the speed of each name's line in each direction, and
-    ``delay_s`` the latency in one direction.
-    """
+    """The fault-injecting proxy. Listens on a free port of 127.0.0.1 from :meth:`start` to :meth:`stop` (call each once), in its own
+    thread. ``bytes_per_s`` is the bandwidth of each name in each direction, and ``delay_s`` the one-way latency."""
 
     def __init__(self, bytes_per_s: float = math.inf, delay_s: float = 0.0) -> None:
         self.address = ""

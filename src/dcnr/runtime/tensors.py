@@ -1,5 +1,4 @@
-"""The table of values with reference counts, and the numpy implementation of
-:class:`~dcnr.runtime.ports.TensorBackend`."""
+"""The reference-counted table of tensors, and the numpy implementation of :class:`~dcnr.runtime.ports.TensorBackend`."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ from dcnr.machine import Handle
 from dcnr.runtime.ports import TensorBackend
 
 _STORAGE_DTYPES = {"bfloat16": "uint16"}
-"""numpy has no bfloat16, so its bits are stored as integers. An orchestrator never computes with them."""
+"""numpy dtypes that hold the bits of dtypes which numpy lacks. An orchestrator never computes with them."""
 
 
 def widened(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-    """In float32, which has all values of float16 and bfloat16. numpy lacks the latter: an array of dtype ``uint16`` has its bits."""
+    """Convert an array to float32 without loss. An array of dtype ``uint16`` holds the bits of bfloat16, which numpy lacks."""
     if array.dtype == np.uint16:
         # bfloat16 is the upper half of the float32 with the same value.
         return (array.astype(np.uint32) << 16).view(np.float32)
@@ -26,17 +25,14 @@ def widened(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
 
 
 def as_array(data: bytes | bytearray | memoryview, dtype: str, shape: Sequence[int]) -> np.ndarray[Any, Any]:
-    """The array of a tensor's bytes, without a copy; ``bfloat16`` becomes a float32 array of the same values.
-
-    Raises ``ValueError`` if the number of bytes does not match ``shape``.
-    """
+    """View a tensor's bytes as an array; ``bfloat16`` is converted to float32. Raises ``ValueError`` if they do not match ``shape``."""
     if dtype == "bfloat16":
         return widened(np.frombuffer(data, "<u2")).reshape(shape)
     return np.frombuffer(data, np.dtype(dtype).newbyteorder("<")).reshape(shape)
 
 
 def as_bytes(array: np.ndarray[Any, Any], dtype: str) -> bytes:
-    """The bytes of which :func:`as_array` makes this array."""
+    """Serialize an array: the inverse of :func:`as_array`."""
     if dtype == "bfloat16":
         array, dtype = np.ascontiguousarray(array, "<f4").view("<u4") >> 16, "uint16"
     return array.astype(np.dtype(dtype).newbyteorder("<"), copy=False).tobytes()
@@ -54,7 +50,7 @@ class NumpyBackend:
 
 
 class CountedTable:
-    """See :class:`~dcnr.runtime.ports.TensorTable`. A lock protects the counts, because threads share the table."""
+    """A reference-counted table of values by handle, with a lock for threads. Implements :class:`~dcnr.runtime.ports.TensorTable`."""
 
     def __init__(self, backend: TensorBackend) -> None:
         self.backend = backend

@@ -1,7 +1,4 @@
-"""Moves rows, states and tensors of a PNode between its memory, its home, the orchestrator and other PNodes.
-
-An event tells the outcome of each effect that has an id.
-"""
+"""Moves a PNode's examples, states and tensors between its memory, its home, the orchestrator and other PNodes."""
 
 from __future__ import annotations
 
@@ -43,7 +40,7 @@ logger = logging.getLogger(__name__)
 
 
 class Transfers:
-    """Call it on the loop's thread."""
+    """Performs a PNode's transfer effects, and posts an event with the outcome of each one that has an id. Call it on the loop's thread."""
 
     def __init__(
         self,
@@ -54,7 +51,7 @@ class Transfers:
         limits: Limits,
         post: Callable[[Event], None],
     ) -> None:
-        """``service``: ``None`` for a role that only gets inline tensors. ``return_memory``: see :class:`~dcnr.runtime.driver.Ports`."""
+        """Starts no transfer. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` is called when a session ends."""
         self._home = home
         self._service = service
         self._return_memory = return_memory
@@ -66,10 +63,10 @@ class Transfers:
         self._prefetcher = RowPrefetcher(table, limits)
         self.retainer = Retainer(home, table, limits)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
-        """Uploads, and objects that are being obtained, by the id of their effect."""
+        """Running ``Upload`` and ``Obtain`` tasks, which can be canceled, by the id of their effect."""
 
     def stop(self) -> None:
-        """Call it when no tensor is used any more."""
+        """Stop the writer threads. Call it when no tensor is used any more."""
         self._thread.shutdown(wait=True, cancel_futures=True)
         self.retainer.stop()
 
@@ -183,7 +180,7 @@ class Transfers:
             logger.warning("objects of session %s could not be deleted: %s", effect.session, error)
 
     async def scan(self) -> None:
-        """In a thread of its own, so that it does not wait for large states."""
+        """Scan the home and post the result. It uses another thread, so that it does not wait behind writes of large states."""
         self._post(await asyncio.to_thread(self._home.scan))
 
     async def evict(self, objects: Sequence[Sha256]) -> None:
@@ -195,7 +192,7 @@ class Transfers:
     # --- tensors -------------------------------------------------------------------------------------------
 
     def _tensor(self, ref: InlineTensor | TensorRef, data: bytes) -> TensorRef:
-        """Raises ``ValueError`` if the data do not have the size of the tensor."""
+        """Copy bytes into a new tensor in the table. Raises ``ValueError`` if they do not have the size of the tensor."""
         backend = self._table.backend
         tensor = backend.empty(ref.shape, ref.dtype)
         backend.view(tensor)[:] = data

@@ -26,10 +26,8 @@ class Backoff:
 
 
 class Watchdog:
-    """Decides whether one worker process hangs.
-
-    It reads no clock: each call of :meth:`check` counts as ``worker_check_s``, so the time for which the machine sleeps does not count.
-    """
+    """Decides whether one worker process hangs. It reads no clock: each :meth:`check` counts as ``worker_check_s``, so the time for which
+    the machine sleeps does not count."""
 
     def __init__(self, limits: Limits, backoff: Backoff) -> None:
         self._limits, self._backoff = limits, backoff
@@ -52,7 +50,7 @@ class Watchdog:
         self._idle_s = 0.0
 
     def check(self, pending: Collection[str], cpu_s: float) -> str:
-        """Why the worker has to be replaced, or ''. ``pending``: the kinds of its unfinished tasks. ``cpu_s``: its CPU time so far."""
+        """Returns why the worker must be replaced, or ''. ``pending``: the kinds of its unfinished tasks. ``cpu_s``: its CPU time so far."""
         limits, factor = self._limits, self._backoff.factor
         self._age_s += limits.worker_check_s
         if not pending:

@@ -24,21 +24,18 @@ from dcnr.runtime.ports import Executor
 logger = logging.getLogger(__name__)
 
 _NICER = 10
-"""Steps of niceness with which Linux gives a thread a tenth of the time, where others want all of it."""
+"""Niceness increment with which Linux gives a thread a tenth of a contended CPU."""
 _QOS_CLASS_UTILITY = 0x11
-"""Of macOS's sys/qos.h."""
+"""The low-priority QoS class of macOS (sys/qos.h)."""
 
 
 class ThreadWorker:
-    """Runs tasks in the given order on its own daemon thread.
-
-    It is a daemon thread, because a hanging kernel must not prevent the end of the process. The state machine limits the number of
-    queued tasks (``Limits.compute_queue``), so the queue itself is unbounded.
-    """
+    """Runs compute tasks in order on a daemon thread, so that a hanging kernel cannot prevent the end of the process. The queue is
+    unbounded, because the state machine limits the number of queued tasks (``Limits.compute_queue``)."""
 
     def __init__(self, executor: Executor, use_idle_time: Callable[[], bool] = lambda: False) -> None:
-        """``use_idle_time`` is called between tasks while none waits: it does a small part of what a later task would have to
-        do otherwise, False where there is none. It raises nothing."""
+        """Starts no thread yet. ``use_idle_time`` is called while the queue is empty: it does a small part of a later task's work, returns
+        False if there is none, and raises nothing."""
         self._executor = executor
         self._use_idle_time = use_idle_time
         self._order: queue.SimpleQueue[int | None] = queue.SimpleQueue()
@@ -48,7 +45,7 @@ class ThreadWorker:
         """The running task, and the CPU clock of its thread."""
 
     def start(self, loop: asyncio.AbstractEventLoop, post: Callable[[Event], None]) -> None:
-        """``post`` is called on the loop's thread with each outcome."""
+        """Start the worker thread. ``post`` is called on the loop's thread with each outcome."""
         self._loop = loop
         self._post = post
         self._begin(yields=False)
@@ -70,9 +67,8 @@ class ThreadWorker:
         self._thread.start()
 
     def yield_processor(self, on: bool) -> None:
-        """Let others go first who need the processor, from the next task on. No bit depends on it.
-
-        Another thread takes over each time, because systems do not let a thread take back its priority."""
+        """Lower or restore the CPU priority, from the next task on. No bit depends on it. A new thread takes over each time, because
+        systems do not let a thread raise its priority again."""
         self._order.put(None)
         self._begin(yields=on)
 
@@ -149,7 +145,7 @@ def _cpu_clock() -> Callable[[], float]:
 
 
 def _lower_priority() -> None:
-    """Of this thread, and of those that libraries start from it."""
+    """Lower the CPU priority of this thread, and of those that libraries start from it."""
     if sys.platform == "linux":
         os.setpriority(os.PRIO_PROCESS, 0, min(os.getpriority(os.PRIO_PROCESS, 0) + _NICER, 19))
     elif sys.platform == "darwin":

@@ -1,19 +1,14 @@
-"""The object store in a local folder, which is the default.
+"""The object store in a local folder, which is the default. An object is a file below the root, named by its key.
 
-An object is a file below the root, named by its key. The log needs one operation from a store: an atomic, exclusive and
-durable create. Here a temporary file is written and fsynced, then hard-linked to its final name (POSIX lets exactly one
-link succeed), and the folder is fsynced. A writer that is killed at any point leaves a complete object or none, and at
-worst a temporary file, which the next start removes. A running writer holds a lock on its temporary file, which ends with
-the process. If the file is removed between its creation and its lock, the writer notices that and creates another one.
+The log needs an atomic, exclusive and durable create. Here a temporary file is written and fsynced, then hard-linked to its final name
+(POSIX lets exactly one link succeed), and the folder is fsynced. A killed writer leaves a complete object or none, and at worst a temporary
+file, which the next start removes. A running writer holds a lock on its temporary file; if the file is removed between its creation and its
+lock, the writer creates another one. Without hard links, the file is renamed under a lock, which does not reach other machines that share
+the folder. obstore's ``LocalStore`` is not used, because it never calls fsync: after a power failure an acknowledged log entry could be
+empty.
 
-Where there are no hard links, the file is renamed, and a lock makes sure that nobody else creates the name meanwhile. Locks do not reach
-other machines that share such a folder.
-
-obstore's ``LocalStore`` also creates exclusively, but never calls fsync: after a power failure an acknowledged log entry
-could be empty. Therefore DCNR only uses obstore for S3.
-
-A root that is unmounted or deleted while it is in use must not look like an empty store. So the folder of temporary files
-is only created at the start, and if it is missing later, the error is :class:`~dcnr.errors.StoreUnavailable`.
+A root that is unmounted or deleted while it is in use must not look like an empty store. So the folder of temporary files is only created
+at the start, and if it is missing later, the error is :class:`~dcnr.errors.StoreUnavailable`.
 """
 
 from __future__ import annotations
@@ -42,19 +37,19 @@ _NAMES_LOCK = ".names.lock"
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 _NO_LINKS = frozenset({errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS})
 _WRITE_BYTES = 512 << 10
-"""Chunks of a new object are written when they have this size together."""
+"""Size of the write buffer in which the chunks of a new object are collected."""
 _HASH_BYTES = 64 << 20
-"""So much of an object is hashed by one call in a thread: 0.2 s at 300 MB/s."""
+"""Bytes of an object that one call in a thread hashes: 0.2 s at 300 MB/s."""
 _ATTEMPTS = 10
-"""An attempt only fails if another process starts within the microseconds between a file's creation and its lock."""
+"""Attempts to create a temporary file. One only fails if another process starts in the microseconds between its creation and its lock."""
 
 
 class FolderStore:
-    """See the module's docstring. The ``*_now`` methods block; the port's run them in a thread."""
+    """The object store in a local folder. The ``*_now`` methods block; the asynchronous ones run them in a thread."""
 
     def __init__(self, root: Path, threads: Executor | None = None) -> None:
-        """Creates the folder and removes files of killed writers. Use ``open_store``, which also tests the store.
-        ``threads``: others than those of the event loop."""
+        """Create the folder and remove files of killed writers. Use ``open_store``, which also tests the store. ``threads``: a thread pool
+        in place of the event loop's."""
         self.root = root
         self._threads = threads
         self.url = root.as_uri()
@@ -76,10 +71,8 @@ class FolderStore:
         await self._in_thread(self.create_now, key, data)
 
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
-        """Like :meth:`create`, with :data:`_WRITE_BYTES` and a chunk in memory. If ``chunks`` ends early, nothing is stored.
-
-        Raises :class:`AlreadyExists`, where possible before a chunk is read, and :class:`CorruptObject`.
-        """
+        """Create an object from a stream, with :data:`_WRITE_BYTES` and a chunk in memory. If ``chunks`` ends early, nothing is stored.
+        Raises :class:`AlreadyExists`, where possible before a chunk is read, and :class:`CorruptObject`."""
         target = self._path(key)
         digest = hashlib.sha256()
         unwritten = ExitStack()
@@ -131,7 +124,7 @@ class FolderStore:
                 return Sha256(digest.hexdigest())
 
     async def signed_get(self, key: str, valid_s: float) -> None:
-        """A folder does not offer addresses."""
+        """Returns ``None``: a folder has no presigned URLs."""
 
     async def put_hint(self, key: str, data: bytes) -> None:
         await self._in_thread(self.put_hint_now, key, data)
@@ -156,20 +149,20 @@ class FolderStore:
             raise self._unavailable(error, target) from error
 
     def get_now(self, key: str, start: int = 0, length: int | None = None) -> bytes:
-        """``length`` bytes from ``start``, or fewer if the object is shorter. Raises :class:`NotFound`."""
+        """Read ``length`` bytes from ``start``, or fewer if the object is shorter. Raises :class:`NotFound`."""
         target = self._path(key)
         with self._reading(key, target), target.open("rb") as file:
             file.seek(start)
             return file.read(-1 if length is None else length)
 
     def size_now(self, key: str) -> int:
-        """Size in bytes. Raises :class:`NotFound`."""
+        """Returns the size of an object in bytes. Raises :class:`NotFound`."""
         target = self._path(key)
         with self._reading(key, target), target.open("rb") as file:
             return os.fstat(file.fileno()).st_size
 
     def put_hint_now(self, key: str, data: bytes) -> None:
-        """Replace an object by renaming, so that readers see either the old or the new bytes. Hints need no fsync."""
+        """Overwrite a lease or other advisory object atomically, by renaming. It needs no fsync."""
         target = self._path(key)
         try:
             self._temporary.stat()
@@ -192,13 +185,13 @@ class FolderStore:
             raise self._unavailable(error, target) from error
 
     def list_now(self, prefix: str) -> list[str]:
-        """Names that begin with ``prefix`` (which need not end at a '/'), ascending."""
+        """List the keys that begin with ``prefix`` (which need not end at a '/'), ascending."""
         folder_key, slash, _ = prefix.rpartition("/")
         top = self._path(folder_key) if folder_key else self.root
         keys: list[str] = []
         try:
             self._temporary.stat()
-            # Each with the beginning of its names. To make a path of each name would take ten times as long as to read it.
+            # Each folder with its key prefix. Making a Path of each name would take ten times as long as reading it.
             folders = [(str(top), folder_key + slash)] if top.is_dir() else []
             while folders:
                 folder, beginning = folders.pop()
@@ -221,7 +214,7 @@ class FolderStore:
         return self.root.joinpath(*checked(key).split("/"))
 
     def _hash(self, key: str, start: int, update: Callable[[bytes], None]) -> int:
-        """Pass the next :data:`_HASH_BYTES` on, piece by piece. Returns how many there were."""
+        """Feed the next :data:`_HASH_BYTES` of an object to ``update``, piece by piece. Returns how many there were."""
         target = self._path(key)
         size = 0
         with self._reading(key, target), target.open("rb") as file:
@@ -232,7 +225,7 @@ class FolderStore:
         return size
 
     def _prepare(self, key: str, target: Path) -> None:
-        """Checks before the bytes of a new object are written."""
+        """Check that a new object can be created, and make its folder, before its bytes are written."""
         self._temporary.stat()  # Raise an error if the root is missing, instead of creating a folder in its place.
         if target.exists():  # Save time if the object exists. Only the link decides.
             self._taken(key, target)
@@ -305,10 +298,7 @@ class FolderStore:
         return asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
 
     async def _blocking(self, target: Path, work: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
-        """Run ``work`` in a thread and map its errors. If the caller is cancelled, wait for the end of the thread.
-
-        The caller would otherwise remove a file that the thread still uses.
-        """
+        """Run ``work`` in a thread and map its errors. A canceled caller waits for the thread, whose file it would otherwise remove."""
         task = self._in_thread(partial(work, *arguments, **options))
         try:
             return await asyncio.shield(task)
@@ -332,10 +322,8 @@ class FolderStore:
                 continue  # It belongs to another user.
 
     def _make_folder(self, folder: Path) -> None:
-        """Create ``folder`` with its parents, and fsync each entry in its parent, once per process.
-
-        An existing folder may have been created by a process that was killed before its fsync.
-        """
+        """Create ``folder`` with its parents, and fsync each entry in its parent, once per process: an existing folder may have been
+        created by a process that was killed before its fsync."""
         if folder in self._durable_folders or folder == self.root:
             return
         self._make_folder(folder.parent)

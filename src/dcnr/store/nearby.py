@@ -29,11 +29,12 @@ from dcnr.store.opening import folder_of
 
 logger = logging.getLogger(__name__)
 _WRITES = 4
-"""Objects that are written at the same time."""
+"""Most objects that are written concurrently."""
 
 
 def open_nearby(url: str) -> FolderStore:
-    """The store that an orchestrator has created in a folder. Raises :class:`UsageError`, and the errors of :class:`FolderStore`."""
+    """Open the existing folder store of an orchestrator on this machine. Raises :class:`UsageError`, and the errors of
+    :class:`FolderStore`."""
     if "://" in url and not url.startswith("file://"):
         raise UsageError(
             f"--store {url}: a PNode can only use a folder on its machine; leave --store out, and states pass through the orchestrator"
@@ -45,7 +46,7 @@ def open_nearby(url: str) -> FolderStore:
 
 
 class NearbyTransfer:
-    """Implements :class:`~dcnr.runtime.ports.ObjectTransfer`."""
+    """An :class:`~dcnr.runtime.ports.ObjectTransfer` that uses the store's folder directly, and falls back to the data service."""
 
     def __init__(self, service: ObjectTransfer, store: FolderStore, limits: Limits) -> None:
         self._service = service
@@ -53,7 +54,7 @@ class NearbyTransfer:
         self._limits = limits
         self._writing = asyncio.Semaphore(_WRITES)
         self._told: set[str] = set()
-        """Obstacles that were logged."""
+        """Reasons for a fallback to the data service that were logged already."""
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
         return await self._service.rows(peer, ref)
@@ -76,7 +77,7 @@ class NearbyTransfer:
             await self._service.put_object(peer, session, sha256, token, data, address)
 
     async def _put(self, session: SessionId, sha256: Sha256, data: Content) -> bool:
-        """Whether the object is in the store, with the right bytes."""
+        """Write an object into the folder. Returns whether the store has it afterwards, with the right bytes."""
         key = object_key(session, sha256)
         async with self._writing:
             if obstacle := await asyncio.to_thread(self._obstacle, session):
@@ -94,8 +95,8 @@ class NearbyTransfer:
         return True
 
     def _obstacle(self, session: SessionId) -> str:
-        """Why the session's states must not be written here; '' = they may be. Another user than that of the orchestrator could create
-        folders into which the orchestrator cannot write."""
+        """Returns why the session's states must not be written here, or ''. A user other than the orchestrator's could create folders into
+        which the orchestrator cannot write."""
         try:
             owner = (self._store.root / record_key(session)).stat().st_uid
         except OSError:

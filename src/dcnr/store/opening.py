@@ -36,16 +36,15 @@ _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _PREFIX_CHARACTERS = 200
 _OTHER_THREADS = ThreadPoolExecutor(8, "other-store")
-"""For the folder of a mirror: if its file system hangs, the store keeps its threads."""
+"""Separate thread pool for the folder of a mirror: if its file system hangs, the primary store keeps its threads."""
 
 
 async def open_store(url: str, environment: Mapping[str, str], limits: Limits = LIMITS) -> Store:
     """Open the store at a path, ``file:///folder`` or ``s3://bucket/prefix``, and create it if it is new.
 
-    ``environment`` has the ``AWS_*`` variables with the address of the S3 server. obstore reads the keys from the
-    process's environment. Raises :class:`NotInThisVersion` for other kinds of stores, :class:`StoreError` for an invalid
-    URL, :class:`StoreUnavailable` with name and reason if the store cannot be used or fails the test, and
-    :class:`CorruptObject` for a damaged ``store.json``.
+    ``environment`` has the ``AWS_*`` variables with the S3 endpoint; obstore reads the keys from the process's environment. Raises
+    :class:`NotInThisVersion` for other kinds of stores, :class:`StoreError` for an invalid URL, :class:`StoreUnavailable` if the store
+    cannot be used or fails the test, and :class:`CorruptObject` for a damaged ``store.json``.
     """
     if urlsplit(url).scheme == "s3" and "://" in url:
         # A program that is being started should soon report a missing store.
@@ -58,7 +57,7 @@ async def open_store(url: str, environment: Mapping[str, str], limits: Limits = 
 
 
 async def open_other(environment: Mapping[str, str], url: str, create: bool) -> Store:
-    """Like :func:`open_store`. Without ``create``, a place without a store raises :class:`StoreUnavailable`."""
+    """Open a second store, such as a mirror, like :func:`open_store`. Without ``create``, a missing one raises :class:`StoreUnavailable`."""
     missing = StoreUnavailable(f"there is no store at {url}")
     if url.startswith("s3://"):
         soon = replace(LIMITS, store_give_up_s=LIMITS.store_open_s, store_request_timeout_s=LIMITS.store_open_s)
@@ -74,7 +73,7 @@ async def open_other(environment: Mapping[str, str], url: str, create: bool) -> 
 
 
 def mirror_url(given: str, store: str) -> str:
-    """The URL of ``--mirror``, which means the same in any working folder; '' for ``none``. Raises :class:`UsageError`."""
+    """Returns the absolute URL for the value of ``--mirror``; '' for ``none``. Raises :class:`UsageError`."""
     if given.lower() == "none":
         return ""
     if re.match(r"(?!s3:|file:)[\w.@-]+:(?!//)", given):  # As for scp. It would be a folder on this machine.
@@ -95,10 +94,8 @@ def _absolute(url: str) -> str:
 
 
 async def examine_store(url: str, environment: Mapping[str, str]) -> tuple[str, str]:
-    """Test a store like :func:`open_store`, but create none. Returns its URL, and what :func:`open_store` would create.
-
-    Also raises :class:`StoreError` if the parent of a missing folder is missing, which :func:`open_store` would create.
-    """
+    """Test a store like :func:`open_store`, but create none. Returns its URL, and what :func:`open_store` would create. Also raises
+    :class:`StoreError` if the parent of a missing folder is missing, which :func:`open_store` would create."""
     if urlsplit(url).scheme == "s3" and "://" in url:
         soon = replace(LIMITS, store_give_up_s=LIMITS.store_open_s, store_request_timeout_s=LIMITS.store_open_s)
         bucket = _bucket(url, environment, soon)
@@ -131,7 +128,7 @@ async def _prove(store: Store) -> None:
 
 
 async def _is_new(store: Store) -> bool:
-    """Check that the store can be used and has the right format, if it has an identity."""
+    """Probe the store and check its format. Returns whether it has no identity yet."""
     try:
         _check(store, await store.get(IDENTITY_KEY))
         new = False

@@ -14,11 +14,11 @@ from dcnr.runtime.ports import Store
 
 CREATORS = 8
 ROUNDS = 5
-"""Number of races. A server with this fault showed it in 28 of 40 races, so five rounds miss it once in 400 starts."""
+"""Number of races of concurrent creators. A faulty server failed 28 of 40 races, so five rounds miss it once in 400 starts."""
 
 
 async def probe(store: Store) -> None:
-    """Raises :class:`StoreUnavailable` with the problem. Removes its test objects."""
+    """Test a store with temporary objects, which are removed again. Raises :class:`StoreUnavailable` with the problem."""
     names = [f"probe/{secrets.token_hex(8)}" for _ in range(1 + ROUNDS)]
     try:
         await _objects(store, names[0])

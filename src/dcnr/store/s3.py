@@ -1,17 +1,14 @@
-"""The object store in a bucket of an S3-compatible server, through obstore.
+"""The object store in a bucket of an S3-compatible server, through obstore (docs/adr/0011-s3-store.md).
 
-The log needs an atomic, exclusive and durable create: a PUT with ``If-None-Match: *``. After a missing answer, a repeated
-create may find its own object. So creates are repeated here, where that can be recognised, and never by obstore
-(``_once``). Everything else may be repeated without harm, which obstore does (``_steady``), with growing random pauses,
-until ``store_give_up_s`` is over.
+The log needs an atomic, exclusive and durable create: a PUT with ``If-None-Match: *``. After a lost response, a retry may find its own
+object. So creates are retried here, where that can be recognized, and never by obstore (``_once``). Everything else is idempotent, and
+obstore retries it (``_steady``) with jittered backoff until ``store_give_up_s`` is over.
 
-A stream that does not fit into one part is uploaded in parts, which obstore cannot finish conditionally. The name of such
-an object contains the hash of its bytes, and the upload is only finished if the hash is right. So a second writer can only
-write the same bytes again. See docs/design/adr/0011-s3-store.md.
+A stream larger than one part is a multipart upload, which obstore cannot complete conditionally. The key of such an object contains the
+hash of its bytes, and the upload is only completed if the hash is right. So a second writer can only write the same bytes again.
 
-obstore itself reads the keys and other ``AWS_`` variables from the environment. Only its blocking calls are used, in our
-own threads: its asynchronous calls are completed by a Rust thread, and if that happens while the interpreter exits, the
-process aborts (seen once in 50 failed starts).
+obstore reads the keys and other ``AWS_`` variables from the environment. Only its blocking calls are used, in our own threads: a Rust
+thread completes its asynchronous calls, which aborts the process if the interpreter is exiting (seen once in 50 failed starts).
 """
 
 from __future__ import annotations
@@ -42,19 +39,16 @@ _PARTS_AT_ONCE = 2
 _UPLOADS = 4
 """Number of concurrent streams, each with three parts in memory. Others wait, which limits an orchestrator's memory."""
 _CALLS = 16
-"""Number of other concurrent requests."""
+"""Most concurrent S3 requests, apart from streamed uploads."""
 _PAUSE_S = 0.1
 _PAUSE_MOST_S = 3.0
 
 
 class S3Store:
-    """See the module's docstring. ``prefix`` comes before the name of every object; ``None`` = the complete bucket."""
+    """The object store in an S3 bucket. ``prefix`` comes before the key of every object; ``None`` = the complete bucket."""
 
     def __init__(self, bucket: str, prefix: str | None, endpoint: str | None, limits: Limits) -> None:
-        """Does not connect yet. ``endpoint``: address of the server, ``None`` for Amazon's.
-
-        Raises :class:`StoreUnavailable` for invalid settings in the environment.
-        """
+        """Does not connect yet. ``endpoint``: the server, ``None`` for Amazon's. Raises :class:`StoreUnavailable` for invalid variables."""
         self.url = f"s3://{bucket}/{prefix}" if prefix else f"s3://{bucket}"
         self._where = f"{self.url} at {endpoint}" if endpoint else self.url
         self._bucket = bucket
@@ -96,7 +90,7 @@ class S3Store:
     # --- the port ------------------------------------------------------------------------------------------
 
     async def create(self, key: str, data: bytes) -> None:
-        """Create an object. Repeated until the outcome is known or the time is over; then the outcome is unknown."""
+        """Create an object exclusively. It is retried until the outcome is known or the deadline passes; then the outcome is unknown."""
         checked(key)
         loop = asyncio.get_running_loop()
         give_up = loop.time() + self._limits.store_give_up_s
@@ -130,7 +124,7 @@ class S3Store:
         return False
 
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
-        """Like :meth:`create`, with at most three parts in memory. More than one part needs a name with the hash."""
+        """Create an object from a stream, with at most three parts in memory. A multipart upload needs a key that contains the hash."""
         checked(key)
         async with self._streams:
             first = bytearray()
@@ -257,10 +251,10 @@ class S3Store:
 
 
 class _Upload:
-    """The bytes of an upload, read by obstore in its thread. It only ends normally if the hash is right."""
+    """The chunk iterator of a multipart upload, which obstore reads in its thread. It only ends normally if the hash is right. ``rest`` is
+    read on the running loop."""
 
     def __init__(self, key: str, first: bytes, rest: AsyncIterator[bytes], sha256: Sha256) -> None:
-        """``rest`` is read on the running loop."""
         self.sha256 = sha256
         self.failure: BaseException | None = None
         """Why the upload ended early, unless obstore ended it."""
@@ -302,7 +296,7 @@ class _Upload:
             self._reading = None
 
     async def stop(self) -> None:
-        """Stop reading."""
+        """Stop reading the source stream, and wait until a current read has ended."""
         self.failure = asyncio.CancelledError()
         if self._reading is not None:
             self._reading.cancel()
@@ -310,7 +304,7 @@ class _Upload:
 
 
 def _given_up() -> OSError:
-    """Raised for every reason to let obstore abort an upload."""
+    """Returns the exception that makes obstore abort an upload, whatever the reason."""
     return OSError("the upload is cancelled")
 
 

@@ -9,7 +9,7 @@ _STATUS = re.compile(r"status code: (\d{3})")
 _CODE = re.compile(r"<Code>(\w+)</Code>")
 _SAID = re.compile(r'(?:message|error): "([^"]+)"')
 _NO_KEYS = re.compile(r"performing \w+ \S+/latest/(?:api/token|meta-data)")
-"""Without keys in the environment, obstore asks the metadata service of a cloud in which this machine may run."""
+"""Matches the error without S3 keys in the environment: obstore then asks a cloud's instance metadata service."""
 
 _FULL = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull")
 _REASONS = {
@@ -28,7 +28,7 @@ _REASONS = {
 
 
 class Failure:
-    """An error of obstore with its cause."""
+    """The HTTP status and S3 error code that are parsed from an exception of obstore."""
 
     def __init__(self, error: Exception) -> None:
         text = str(error)
@@ -45,22 +45,22 @@ class Failure:
 
     @property
     def beyond_the_end(self) -> bool:
-        """The object exists, but is shorter than the start of the range."""
+        """Whether the object exists, but is shorter than the start of the range."""
         return self._status == 416
 
     @property
     def conflict(self) -> bool:
-        """The write was neither done nor refused, because another write of the same name is in progress."""
+        """Whether the write was neither done nor refused, because another write of the same key is in progress."""
         return self._status == 409
 
     @property
     def unsent(self) -> bool:
-        """The request did not reach the server. An answer could also come from a proxy, so it proves nothing."""
+        """Whether the request never reached the server. A response could also come from a proxy, so it proves nothing."""
         return "kind: Connect," in self._source
 
     @property
     def full(self) -> bool:
-        """The store has no free space."""
+        """Whether the store has no free space."""
         return self._status == 507 or self._code in _FULL
 
     @property
@@ -71,7 +71,7 @@ class Failure:
         return self._status is None or self._status >= 500 or self._status in (408, 409, 429)
 
     def reason(self, bucket: str) -> str:
-        """A readable description."""
+        """Returns the cause of the error as a sentence for users."""
         if self._no_keys or "Missing AccessKeyId" in self._head or "Missing SecretAccessKey" in self._head:
             return "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         if self._code == "RequestTimeTooSkewed":

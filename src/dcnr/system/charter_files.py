@@ -1,7 +1,5 @@
-"""Signed charters as envelopes in the DSSE format (Dead Simple Signing Envelope), and the file in which people pass them on.
-
-An envelope has one valid form: any other bytes are refused, so that nobody can make a known charter longer or different.
-"""
+"""Signed charters as DSSE envelopes (Dead Simple Signing Envelope), and the charter file that people exchange. An envelope has one
+canonical form and any other bytes are refused, so that nobody can pad or alter a known charter."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ PAYLOAD_TYPE = "application/vnd.dcnr.charter+json"
 
 
 def open_envelope(data: bytes) -> OpenedEnvelope:
-    """See :data:`dcnr.trust.charter.EnvelopeOpener`."""
+    """Verify the signatures of an envelope, and return its payload and the keys that have signed. Raises :class:`ProtocolError`."""
     envelope = _read(data)
     signed = envelope.pae()
     for key, signature in envelope.signatures.items():
@@ -40,7 +38,7 @@ def seal(payload: bytes, *signers: Signer) -> bytes:
 
 
 def add_signature(data: bytes, signer: Signer) -> bytes:
-    """The same charter, also signed by this key. Raises :class:`ProtocolError`."""
+    """Returns the envelope with this signer's signature added. Raises :class:`ProtocolError`."""
     envelope = _read(data)
     envelope.signatures[signer.key.hex()] = _signature(envelope, signer)
     return _to_bytes(envelope)
@@ -48,7 +46,7 @@ def add_signature(data: bytes, signer: Signer) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Draft:
-    """What people pass on in files: the charters of a community, and perhaps one that still needs signatures."""
+    """The content of a charter file: the charter versions of a community, and perhaps a proposal that still needs signatures."""
 
     charters: Charters
     proposal: Version | None
@@ -63,10 +61,8 @@ class Draft:
 
 
 def read_draft(*copies: Sequence[bytes]) -> Draft:
-    """Check the versions in copies of a file. Signatures that different people have added to their copies are combined.
-
-    Raises :class:`ProtocolError`, and :class:`Refused` if a version without enough signatures is not the last one.
-    """
+    """Verify the versions in copies of a charter file, and merge the signatures that different people have added to their copies. Raises
+    :class:`ProtocolError`, and :class:`Refused` if a version without enough signatures is not the last one."""
     by_payload: dict[bytes, Envelope] = {}
     for envelopes in copies:
         for envelope in map(_read, envelopes):

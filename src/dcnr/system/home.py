@@ -1,25 +1,25 @@
-"""A process's home folder.
+"""The home folder of a process: its identity, snapshots and caches.
 
 ::
 
-    lock                                       locked while the process runs; contains its process id and start
+    lock                                       locked while the process runs; contains its process id and start time
     key                                        the Ed25519 key by which others know this process
-    peer_id                                    follows from the key; of the first release: random
+    peer_id                                    derived from the key; random in homes of the first release
     community.json, admission.json             the community that the PNode has joined
     join.json                                  the options of `dcnr join`
     paused                                     exists while its volunteer has paused it
     reachability.json                          how others reach it, for `dcnr doctor`
-    certificate.pem                            of its TLS connections
+    certificate.pem                            its TLS certificate
     boot                                       number of starts
     <key>                                      data that the state machine persists (fence.json)
     snapshots/<session>/<sha256>.safetensors   the process's own states
-    guarded/<session>/<sha256>.safetensors     states kept for other PNodes
-    retained/<session>/<step>/<sha256>         tensors that were received, kept for auditors; emptied at each start
-    sockets/<number>                           ways to peers behind relays, emptied at each start
+    guarded/<session>/<sha256>.safetensors     peer snapshots: replicas of the states of other PNodes
+    retained/<session>/<step>/<sha256>         received tensors, kept for auditors; emptied at each start
+    sockets/<number>                           local ends of tunnels to peers behind relays; emptied at each start
     serving/<sha256>.safetensors               cached weights of served models
     tables/<sha256>                            cached shards of remote tables
 
-:mod:`dcnr.pnode.home` deletes what is not needed any more. Temporary files of a killed process are deleted at the next start.
+:mod:`dcnr.pnode.home` decides what is deleted. Temporary files of a killed process are deleted at the next start.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 
 class SnapshotFile:
-    """Implements :class:`~dcnr.runtime.ports.OpenFile`. Raises ``OSError``."""
+    """An open snapshot file that is read in slices. Implements :class:`~dcnr.runtime.ports.OpenFile`. Raises ``OSError``."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_RDONLY)
@@ -74,18 +74,16 @@ class SnapshotFile:
 
 
 class HomeFolder:
-    """Implements :class:`~dcnr.runtime.ports.Home`. Opening it increases the number of starts.
-
-    Raises :class:`Unavailable` if another process uses the folder, with its id, or if the folder cannot be written.
-    """
+    """The locked home folder of this process. Implements :class:`~dcnr.runtime.ports.Home`. Opening it increments the boot counter. Raises
+    :class:`Unavailable` if it cannot be written, or if another process uses it (with that process's id)."""
 
     def __init__(self, path: Path, retained_most: int = LIMITS.retained_bytes) -> None:
-        """``retained_most``: bytes of received tensors that are kept for auditors, of each session."""
+        """Open and lock the folder. ``retained_most``: quota per session, in bytes, for received tensors that are kept for auditors."""
         self.path = path
         self._retained_most = retained_most
         self._retained_bytes: Counter[SessionId] = Counter()
         self._unwritable = False
-        """The newest durable write has failed."""
+        """Whether the newest durable write has failed."""
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = lock_home(path / "lock")
@@ -101,7 +99,7 @@ class HomeFolder:
         self.incarnation = Incarnation(boot=boot, nonce=secrets.token_hex(16))
 
     def _create_identity(self, known: str | None) -> str:
-        """Make the key, and the id that follows from it. A home of the first release keeps its id."""
+        """Create the key and the peer id that is derived from it. A home of the first release keeps its id."""
         if known is not None and len(known) == PEER_CHARACTERS:
             raise Unavailable(
                 f"the file `key` of home folder {self.path} is missing: restore it from a backup, or choose another --home"
@@ -112,7 +110,7 @@ class HomeFolder:
 
     @cached_property
     def key(self) -> PrivateKey:
-        """Raises :class:`Unavailable`, ``OSError``."""
+        """The Ed25519 key of this process, created on first use. Raises :class:`Unavailable`, ``OSError``."""
         # Loading the library takes time and memory that a local network does not need.
         from dcnr.runtime.keys import open_key
 
@@ -120,13 +118,13 @@ class HomeFolder:
 
     @cached_property
     def certificate(self) -> Certificate:
-        """Raises :class:`Unavailable`, ``OSError``."""
+        """The TLS certificate of this process, created on first use. Raises :class:`Unavailable`, ``OSError``."""
         from dcnr.runtime.keys import open_certificate
 
         return open_certificate(self.path / "certificate.pem")
 
     def continue_above(self, boot: int) -> None:
-        """Count this start after ``boot``, which others know. The home was restored from a backup."""
+        """Move the boot counter past ``boot``, which other peers already know because the home was restored from a backup."""
         self.incarnation = Incarnation(boot=boot + 1, nonce=secrets.token_hex(16))
         self.persist_own("boot", str(boot + 1).encode())
 
@@ -222,7 +220,7 @@ class HomeFolder:
             with path.open("rb") as file:
                 found = hashlib.file_digest(file, "sha256").hexdigest()
             if found == sha256:
-                os.utime(path)  # It is used.
+                os.utime(path)  # Mark it as recently used.
                 return str(path)
         except FileNotFoundError:
             return None
@@ -256,7 +254,7 @@ class HomeFolder:
         return HomeScanned(sessions=ages_s, weights=weights, shards=shards, problem=self._problem())
 
     def _problem(self) -> str:
-        """Why the home cannot be written. Quotas and read-only file systems do not show in the free space."""
+        """Returns why the home cannot be written, or ''. Quotas and read-only file systems do not show in the free space."""
         try:
             if shutil.disk_usage(self.path).free < LIMITS.home_free_least_bytes:
                 return "the disk of its home folder is full"
@@ -302,7 +300,7 @@ class HomeFolder:
 
 
 class HomeObjects:
-    """Implements :class:`~dcnr.runtime.ports.Objects`, while another process has the home."""
+    """Access of a worker process to the objects in its PNode's home. Implements :class:`~dcnr.runtime.ports.Objects`."""
 
     def __init__(self, home: Path) -> None:
         self._home = home
@@ -327,8 +325,7 @@ class HomeObjects:
 
 
 def community_of(home: Path) -> Remembered | None:
-    """The community that the PNode of a home folder has joined, if any. Raises :class:`~dcnr.errors.ProtocolError` if its file is
-    damaged."""
+    """Returns the community that the home's PNode has joined, if any. Raises :class:`~dcnr.errors.ProtocolError` for a damaged file."""
     from dcnr.membership.community import COMMUNITY, recall
 
     try:

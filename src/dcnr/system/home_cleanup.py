@@ -29,7 +29,7 @@ OWN_NAMES = (
 )
 SOCKETS = "sockets"
 _OF_SESSIONS = "snapshots", "guarded", "retained"
-"""Folders with a subfolder for each session."""
+"""Folders of a home that have a subfolder for each session."""
 _SESSION = re.compile(f"({AUDIT})?[0-9a-f]{{32}}(-[0-9]+|{SHARED})?")
 CACHES = "serving", "tables"
 
@@ -60,7 +60,7 @@ def remove_leftovers(home: Path) -> None:
 
 
 def session_folders(home: Path) -> list[Path]:
-    """Only those with the names of sessions: a home may be a folder in which its user has other things."""
+    """Lists the folders that are named like sessions: the user may keep other things in a home."""
     return [folder for kind in _OF_SESSIONS for folder in _listed(home / kind) if _SESSION.fullmatch(folder.name)]
 
 

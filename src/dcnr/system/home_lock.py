@@ -13,7 +13,7 @@ _PID_BYTES = 32
 
 
 def user_of(home: Path) -> int:
-    """The id of the process that uses a home folder; 0 = none does."""
+    """Returns the id of the process that uses a home folder; 0 = none does."""
     try:
         file = os.open(home / "lock", os.O_RDWR)
     except FileNotFoundError:

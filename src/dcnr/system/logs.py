@@ -35,7 +35,7 @@ class LogSink:
 
 
 class _LogFile(logging.handlers.RotatingFileHandler):
-    """Looks at the size of the file after each entry. Its base would format every entry twice, to know the size before."""
+    """A rotating log file that checks its size after each entry. The base class formats every entry twice to know the size before."""
 
     def shouldRollover(self, record: logging.LogRecord) -> bool:
         return self.stream is not None and self.stream.tell() >= self.maxBytes

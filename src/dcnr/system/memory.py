@@ -1,7 +1,7 @@
 """The memory that is available to this process: the machine's free memory, or less if a cgroup limits it.
 
-Containers and services of systemd have the limits of their cgroups. The kernel ends a process that exceeds them, and the
-machine's own figures do not show them (cgroups(7), and "Memory" in the kernel's cgroup-v2 and cgroup-v1).
+Containers and systemd services have cgroup limits. The kernel kills a process that exceeds them, and the machine's own figures do not show
+them (cgroups(7), and "Memory" in the kernel's cgroup-v2 and cgroup-v1).
 """
 
 from __future__ import annotations
@@ -15,10 +15,7 @@ import psutil
 
 
 def available_bytes(root: Path = Path("/")) -> int:
-    """The smallest amount that is free in the machine and in every cgroup from this process's own up to the topmost.
-
-    ``root``: root of the file system with the kernel's information about cgroups.
-    """
+    """Returns the minimum of the free memory of the machine and of this process's cgroups. ``root``: where /proc and /sys are found."""
     left = [psutil.virtual_memory().available]
     for folder, files in _cgroups(root):
         try:
@@ -35,7 +32,7 @@ class _CgroupFiles:
     limit: str
     use: str
     cache: str
-    """Name of a line in memory.stat."""
+    """Key in memory.stat for the reclaimable file cache."""
 
 
 _FILES = {

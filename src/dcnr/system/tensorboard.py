@@ -44,12 +44,12 @@ def crc32c(data: bytes) -> int:
 
 
 def masked(crc: int) -> int:
-    """The checksum in the form that records contain."""
+    """Returns the masked CRC that TFRecord files store."""
     return ((crc >> 15 | crc << 17) + MASK) & 0xFFFFFFFF
 
 
 def framed(event: bytes) -> bytes:
-    """One record of an event file."""
+    """Frame an event as a TFRecord: length, CRC, data, CRC."""
     length = struct.pack("<Q", len(event))
     return length + struct.pack("<I", masked(crc32c(length))) + event + struct.pack("<I", masked(crc32c(event)))
 
@@ -71,7 +71,7 @@ def _float32(value: float) -> bytes:
     try:
         return struct.pack("<f", value)
     except OverflowError:
-        # The loss of a float64 network may be too large for float32: write infinity then.
+        # The loss of a float64 model may be too large for float32: write infinity then.
         return struct.pack("<f", float("inf") if value > 0 else float("-inf"))
 
 
@@ -89,10 +89,9 @@ def scalars_event(unix_s: float, step: int, values: Mapping[str, float]) -> byte
 
 
 class EventFile:
-    """A new event file in ``folder``. TensorBoard reads the files of a folder by name, so a later one continues."""
+    """A new TensorBoard event file in ``folder``; files are read by name, so it continues earlier ones. Raises ``OSError``."""
 
     def __init__(self, folder: Path, unix_s: float) -> None:
-        """Raises :class:`OSError` where the file cannot be created."""
         self._file = self._created(folder, int(unix_s))
         self._append(_event(unix_s, _bytes_field(3, FILE_VERSION)))
 

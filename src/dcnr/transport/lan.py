@@ -1,8 +1,5 @@
-"""Communities on the local network: orchestrators announce theirs by multicast DNS, and `dcnr join --lan` finds them.
-
-Nobody trusts these announcements: an orchestrator that is found has to prove that the community's charter names it. The library
-``zeroconf`` is an extra.
-"""
+"""LAN discovery: orchestrators announce their community by multicast DNS (the optional ``zeroconf``), and `dcnr join --lan` finds it.
+Announcements are not trusted: an orchestrator has to prove that the community's charter names it."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ _ANSWER_MS = 2000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """A community that was announced. Its name is not verified."""
+    """A community that was announced by multicast DNS. Its name is not verified."""
 
     name: str
     invite: Invite
@@ -35,10 +32,8 @@ class Found:
 async def announced(
     community: str, name: str, addresses: Iterable[str], interfaces: Sequence[str] = ()
 ) -> AsyncIterator[None]:
-    """Announce a community while the block runs. Does nothing if the library is missing or there is no such address.
-
-    ``addresses``: of this orchestrator, as ``HOST:PORT``. ``interfaces``: addresses of the interfaces to use; () = all.
-    """
+    """Announce a community while the block runs; does nothing without the library or an IP address. ``addresses``: this orchestrator's, as
+    ``HOST:PORT``. ``interfaces``: addresses of the interfaces to use; () = all."""
     hosts = {host: int(port) for host, port in map(_split, addresses) if _is_address(host)}
     shortened = name.encode()[:NAME_BYTES].decode(errors="ignore")  # Older communities may have longer names.
     try:
@@ -72,8 +67,7 @@ async def announced(
 
 
 async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Found, ...]:
-    """Communities that were announced on the local network, each with all addresses of its orchestrators. Raises
-    :class:`UsageError` if the library is missing."""
+    """Browse the LAN for communities, each with all addresses of its orchestrators. Raises :class:`UsageError` if the library is missing."""
     try:
         from zeroconf import InterfaceChoice, ServiceStateChange
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf

@@ -1,5 +1,4 @@
-"""Asks the router of the local network to pass connections on to this machine: port mapping by UPnP (IGD), which most home
-routers know. It needs the extra ``lan``."""
+"""Port forwarding by UPnP (IGD), which most home routers support. It needs the extra ``lan``."""
 
 from __future__ import annotations
 
@@ -18,16 +17,16 @@ if TYPE_CHECKING:
     from async_upnp_client.profiles.igd import IgdDevice
 
 _TARGET = "urn:schemas-upnp-org:device:InternetGatewayDevice:1"
-"""Routers of version 2 also answer to this."""
+"""SSDP search target for routers. Those of IGD version 2 also answer to it."""
 _SEARCH_S = 2
-"""Routers answer within this time, as the search asks them to."""
+"""Time within which the SSDP search asks routers to answer."""
 _CALL_S = 5
 _LEASE = timedelta(hours=1)
-"""The router forgets the mapping after this. It is renewed with every check of :class:`~dcnr.transport.grpc.reach.Reach`."""
+"""Lease of a port mapping. It is renewed with every check of :class:`~dcnr.transport.grpc.reach.Reach`."""
 _ONLY_PERMANENT = 725
-"""The error of routers that do not know leases (IGD 1, AddPortMapping)."""
+"""UPnP error code of routers that do not support leases (IGD 1, AddPortMapping)."""
 _TAKEN = 718
-"""The error if the port already leads to another machine."""
+"""UPnP error code for a port that is already mapped to another machine."""
 _PORTS_TRIED = 5
 _PROTOCOL = "TCP"
 
@@ -35,8 +34,8 @@ logger = logging.getLogger(__name__)
 
 
 class _Everybody(ipaddress.IPv4Address):
-    """The remote host of a mapping that lets everybody in. Routers expect an empty text (WANIPConnection, 2.2.15); for them 0.0.0.0 is a
-    host like any other, which never connects. The library only takes addresses, and sends what this property returns."""
+    """The wildcard remote host of a mapping. Routers expect an empty text (WANIPConnection, 2.2.15), and take 0.0.0.0 for an ordinary host.
+    The library only takes addresses, and sends what this property returns."""
 
     @property
     def exploded(self) -> str:
@@ -51,14 +50,13 @@ class PortMapper:
 
     def __init__(self) -> None:
         self._place = "", 0
-        """Address and port of this machine to which it leads."""
+        """Internal address and port to which the mapping forwards."""
         self._router: IgdDevice | None = None
         self._port = 0
-        """The router's port that leads here."""
+        """The router's external port that is mapped; 0 = none."""
 
     async def map(self, host: str, port: int) -> PortMapping:
-        """Let the router pass connections on to ``port`` of ``host``, the address of this machine in the local network. Called
-        again, it renews that."""
+        """Create or renew the mapping to ``port`` of ``host``, the address of this machine in the local network."""
         self._place = host, port
         try:
             from async_upnp_client.exceptions import UpnpError
@@ -86,7 +84,7 @@ class PortMapper:
 
     @asynccontextmanager
     async def renewed(self) -> AsyncIterator[None]:
-        """Renews the mapping, if there is one, while the block runs. Then the router gets the port back."""
+        """Renew the mapping, if there is one, while the block runs, and delete it afterwards."""
         renewing = asyncio.create_task(self._renew(), name="port mapping")
         try:
             yield
@@ -101,7 +99,7 @@ class PortMapper:
             await self.map(*self._place)
 
     async def close(self) -> None:
-        """Give the port back."""
+        """Delete the mapping at the router."""
         if self._router is None or not self._port:
             return
         from async_upnp_client.exceptions import UpnpError
@@ -114,7 +112,7 @@ class PortMapper:
 
 
 def _is_inner(address: str | None) -> bool:
-    """Whether the outer address of a router belongs to the network of another one, such as a provider's. Some name none."""
+    """Whether a router's external address is not public, as behind carrier-grade NAT. Some routers report no address."""
     try:
         return not ipaddress.ip_address(address or "").is_global
     except ValueError:
@@ -122,7 +120,7 @@ def _is_inner(address: str | None) -> bool:
 
 
 async def _find(host: str) -> IgdDevice | None:
-    """The router, searched for from the interface with this address."""
+    """Discover the router by SSDP, from the interface with this address."""
     from async_upnp_client.aiohttp import AiohttpRequester
     from async_upnp_client.client_factory import UpnpFactory
     from async_upnp_client.profiles.igd import IgdDevice

@@ -1,2 +1,1 @@
-"""A second store: the copy, its continuation after the loss of the first one, and the check of either. All of it uses stores through
-their port, so the simulator runs it as it is."""
+"""Replication of a store to a mirror, failover to the mirror, and checks of both. It only uses the store port, so the simulator runs it."""

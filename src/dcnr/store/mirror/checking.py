@@ -23,7 +23,7 @@ MISSING, DAMAGED, DIFFERENT = "missing", "damaged", "different from its copy"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """``has_copy``: the other store has an undamaged copy."""
+    """A missing, damaged or diverged object of a store. ``has_copy``: the other store has an undamaged copy."""
 
     key: str
     problem: str
@@ -33,8 +33,8 @@ class Finding:
 async def check(
     store: Store, other: Store | None, *, hashes: bool = True, skip: Collection[SessionId] = ()
 ) -> list[Finding]:
-    """What is wrong in a store, which may be in use. ``other``: its mirror, or the store of which it is the mirror. ``hashes``: read
-    all bytes. ``skip``: sessions that do not matter."""
+    """Find the missing and damaged objects of a store, which may be in use. ``other``: its mirror, or the store that it mirrors.
+    ``hashes``: verify all bytes. ``skip``: sessions to ignore."""
     sound: set[str] = set()
     found = await _Walk(store, other, sound, hashes).run(skip)
     # What was deleted on purpose meanwhile is not needed any more in a second walk.
@@ -43,7 +43,7 @@ async def check(
 
 
 async def repair(store: Store, other: Store, findings: Sequence[Finding]) -> None:
-    """Replace what has a copy. Raises :class:`~dcnr.errors.StoreError`."""
+    """Restore the objects of which the other store has a copy. Raises :class:`~dcnr.errors.StoreError`."""
     for finding in findings:
         if finding.has_copy:
             if finding.problem == DAMAGED:
@@ -150,7 +150,7 @@ class _Walk:
                 await self._object(key)
 
     async def _entry(self, log: Log) -> bytes | None:
-        """The next entry, from either store."""
+        """Returns the next valid entry of a session's log, from either store."""
         key = log.next_key
 
         def fits(data: bytes | None) -> bytes | None:

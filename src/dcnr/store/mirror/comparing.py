@@ -1,4 +1,4 @@
-"""What only one of two stores has: a store that was lost and found again, and its continued mirror."""
+"""Compares a store that was lost and found again with its mirror, which has replaced it meanwhile."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from dcnr.store.mirror.objects import listed
 
 
 async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:
-    """By what each is about: what both have of it; '' = nothing."""
+    """Returns the items (sessions, datasets, members and so on) that differ, each with its state in both stores; '' = absent."""
     first, second = await _contents(one), await _contents(other)
     found = {what: (first.get(what, ""), second.get(what, "")) for what in sorted({*first, *second})}
     return {what: both for what, both in found.items() if both[0] != both[1]}
 
 
 async def _contents(store: Store) -> dict[str, str]:
-    """Sessions are named by their first ids."""
+    """Summarize a store as a state for each item. Sessions are named by their original ids, which a failover does not change."""
     lineage, found, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
     keys = sorted(await listed(store))
     for key in keys:

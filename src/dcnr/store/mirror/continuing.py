@@ -1,7 +1,7 @@
-"""Turns a mirror into a store. Each session gets a new id, and continues from its newest complete checkpoint.
+"""Promotes a mirror to a store ("continues" it). Each session gets a new id, and resumes from its newest complete checkpoint.
 
-Every step may be repeated, after a crash or by another orchestrator at the same time: the entry with which a session continues is stored
-first, and decides everything else.
+Every step is idempotent, after a crash or beside another orchestrator: the entry with which a session resumes is stored first, and decides
+everything else.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dcnr.store.mirror.objects import copy, exists, first, read
 
 
 async def lineage_of(store: Store, peer: PeerId, tell: Callable[[str], None]) -> Lineage:
-    """The lineage of a store that orchestrator ``peer`` is about to use. If it is a mirror, it is continued, and ``tell`` gets the report."""
+    """Returns the lineage of a store that orchestrator ``peer`` is about to use. A mirror is promoted first, and ``tell`` gets the report."""
     lineage = Lineage(stores=await markers.stores_of(store))
     if not lineage.continued:
         return lineage
@@ -74,7 +74,7 @@ async def _age(store: Store) -> str:
 
 
 async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId) -> str:
-    """Returns the report. The old log stays at the beginning of the new one: it says which machines have computed which steps."""
+    """Copy a session to its new id, and return a report. The old log begins the new one: it says which machines computed which steps."""
     log, entries, manifests = Log(old.id), [], [None if old.init is None else old.init.manifest]
     with suppress(ProtocolError):  # It ends before a damaged entry.
         while (data := await read(store, log.next_key)) is not None:
@@ -105,7 +105,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
 
 
 async def _commits(store: Store, log: Log, new: SessionId) -> tuple[Base, ...]:
-    """Copy the commits that are complete, and return them: those that are not dropped, and enough of the others."""
+    """Copy the complete checkpoints to the new session, and return them: those that are not dropped, and enough of the others."""
     found: list[Base] = []
     for commit in reversed(log.valid):
         wanted = commit in log.state.commits or len(found) < CHECKPOINTS_KEPT
@@ -130,7 +130,7 @@ async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sh
 
 
 def _closing(log: Log, commits: tuple[Base, ...], peer: PeerId) -> Entry:
-    """The session belongs to an earlier process of this orchestrator, and is placed anew as after ``Resume``."""
+    """Returns the log entry that gives a session to an earlier incarnation of this orchestrator, to be placed anew as after ``Resume``."""
     state = replace(log.state, commits=commits, keepers={}, failures=(), authority=(), since=Kind.RESUME.value)
     state = replace(state, base=state.newest())
     if state.validation.get("step", 0) > state.base.step:

@@ -1,7 +1,7 @@
-"""Brings a mirror up to date, in an order that lets it be continued at any moment: an object is copied after those that it names.
+"""Brings a mirror up to date, in an order that allows a failover at any moment: an object is copied after those that it references.
 
-Nothing is deleted from a mirror merely because the store lacks it, which is also how the loss of a store begins. The store must say
-that it was deleted. Several orchestrators may copy at the same time.
+Nothing is deleted from a mirror merely because the store lacks it, which is also how the loss of a store begins. The store must say that it
+was deleted. Several orchestrators may copy at the same time.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _TRIMMED_KEPT = 10_000
 
 
 class Damaged(Exception):
-    """An object of the store is missing or damaged, so that what names it cannot be copied."""
+    """An object of the store is missing or damaged, so that the objects that reference it cannot be copied."""
 
 
 @dataclass(slots=True)
 class _Session:
-    """The log as the store has it, the part of it that the mirror has, and the entries between both."""
+    """Replication state of a session's log: as the store has it, as the mirror has it, and the entries between both."""
 
     stored: Log
     copied: Log
@@ -44,8 +44,8 @@ class _Session:
 
 
 class Copier:
-    """``hold`` is called with the step of a commit that should not be dropped while it is copied, and with 0 afterwards. After an
-    exception, a new copier is needed. ``without``: prefixes that are left to another copier."""
+    """Copies the objects under ``prefixes``, except ``without``, to the mirror in rounds. After an exception, a new copier is needed.
+    ``hold`` is called with the step of a checkpoint that should not be dropped while it is copied, and with 0 afterwards."""
 
     def __init__(
         self,
@@ -72,12 +72,12 @@ class Copier:
         self._evidence: list[tuple[str, int]] = []
         """Id and bytes of all evidence that the mirror lists, the newest last."""
         self._manifests: dict[tuple[SessionId, Sha256], frozenset[str]] = {}
-        """The objects that each names. Every round needs them several times."""
+        """Cache of the state objects that each checkpoint manifest references. Every round needs them several times."""
         self.copied_bytes = 0
 
     @property
     def there(self) -> set[str]:
-        """What the mirror has."""
+        """The keys that the mirror has."""
         assert self._there is not None
         return self._there
 
@@ -86,7 +86,7 @@ class Copier:
         self._there, self._manifests = None, {}
 
     async def listed(self) -> set[str]:
-        """What the store has. Raises :class:`~dcnr.errors.StoreError`."""
+        """List the keys of the store that this copier is responsible for. Raises :class:`~dcnr.errors.StoreError`."""
         await self._store.size(IDENTITY_KEY)
         return await self._list(self._store)
 
@@ -94,8 +94,7 @@ class Copier:
         return {key for key in await objects.listed(store, self._prefixes) if not key.startswith(self._without)}
 
     async def round(self, keys: set[str]) -> list[str]:
-        """Copy what was :meth:`listed`. Returns why the copy is not complete. Raises :class:`~dcnr.errors.StoreError` and
-        :class:`~dcnr.store.mirror.markers.ContinuedElsewhere`."""
+        """Copy the listed ``keys``. Returns why the copy is not complete. Raises ``StoreError`` and ``ContinuedElsewhere``."""
         await still_a_mirror(self._mirror)
         self._listed, self._problems = keys, []
         if self._there is None:
@@ -126,7 +125,7 @@ class Copier:
                 self._problems.append(str(error))
 
     async def _copy(self, key: str) -> None:
-        """Raises :class:`Damaged`."""
+        """Copy an object, after the missing earlier ones of its numbered series. Raises :class:`Damaged`."""
         series = [key]
         while (earlier := layout.before(series[-1])) and earlier not in self.there:
             series.append(earlier)  # A list may lack new objects.
@@ -151,7 +150,7 @@ class Copier:
             raise Damaged(f"{key} is damaged in the store") from error
 
     def _has(self, key: str) -> bool:
-        """The weights of a release do not replace a state that a session has itself: that release may be deleted."""
+        """Whether the mirror has an object. A release's weights do not replace a state that the session has itself: it may be deleted."""
         return key in self.there or (key not in self._listed and release.shared_key(key) in self.there)
 
     async def _delete(self, keys: Collection[str]) -> None:
@@ -163,7 +162,7 @@ class Copier:
     # --- sessions -------------------------------------------------------------------------------------------
 
     async def _session(self, id: SessionId, stored: set[str], copied: set[str]) -> None:
-        """``stored`` and ``copied``: its keys in the store and in the mirror. Raises :class:`Damaged`."""
+        """Replicate one session, whose keys are ``stored`` in the store and ``copied`` in the mirror. Raises :class:`Damaged`."""
         logged = {key for key in stored if key.startswith(log_prefix(id)) or key == record_key(id)}
         running = id in self._sessions and self._sessions[id].stored.state.status == "running"
         if not running and (not logged or logged <= copied <= stored):
@@ -195,7 +194,7 @@ class Copier:
         await self._prune(session, initial)
 
     async def _commit(self, id: SessionId, commit: Base) -> str:
-        """Copy a commit. Returns why that was not possible."""
+        """Copy a committed checkpoint. Returns why that was not possible, or ''."""
         try:
             if await self._complete(id, commit) is None:
                 self._hold(id, commit.step)
@@ -208,7 +207,7 @@ class Copier:
         return ""
 
     async def _checkpoint(self, id: SessionId, manifest: Sha256 | None) -> None:
-        """Raises :class:`Damaged`."""
+        """Copy a checkpoint's manifest and states. Raises :class:`Damaged`."""
         if manifest is not None:
             await self._copy(manifest_key(id, manifest))
             for key in sorted(await self._states(id, manifest)):
@@ -267,7 +266,7 @@ class Copier:
     # --- releases, and other things that were deleted -------------------------------------------------------
 
     async def _known_releases(self) -> None:
-        """Copy those that were damaged in the store when their entries were copied."""
+        """Copy the releases that were damaged in the store when their log entries were copied."""
         while (entry := release.entry_key(self._release_entries + 1)) in self.there:
             self._releases.take(await self._mirror.get(entry))
             self._release_entries += 1
@@ -275,7 +274,7 @@ class Copier:
             await self._try(release.description_key(id))
 
     async def _remove_deleted(self, keys: set[str]) -> None:
-        """Datasets, releases, and old entries of the ledger and of the draws."""
+        """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the audit draws."""
         noted = layout.deleted_datasets(keys)
         gone = [key for key in sorted(noted & self.there - keys) if not await objects.exists(self._store, key)]
         gone += self.there.intersection(map(release.description_key, self._releases.deleted))
@@ -290,7 +289,7 @@ class Copier:
         await self._delete([key for each in series.values() for key in each[:-_TRIMMED_KEPT] if key not in keys])
 
     async def _remove_evidence(self, keys: set[str]) -> None:
-        """That which the store lacks, if the newer evidence explains it (:mod:`dcnr.orchestrator.audit.evidence`)."""
+        """Delete the evidence that the store lacks, if the retention limits explain that (:mod:`dcnr.orchestrator.audit.evidence`)."""
         while (entry := f"{layout.EVIDENCE}{len(self._evidence) + 1:020d}") in self.there:
             try:
                 id, size_bytes = json.loads(await self._mirror.get(entry))

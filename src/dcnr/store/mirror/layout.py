@@ -1,4 +1,4 @@
-"""Which objects of a store last, and which others they name. Session logs are in :mod:`dcnr.store.mirror.logs`."""
+"""The key layout of a store: which objects are persistent, and which others they reference. Logs are in :mod:`dcnr.store.mirror.logs`."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from dcnr.session.log import definition_key, manifest_key
 from dcnr.session.record import Record
 
 COMMUNITY = ("charter/", "community/")
-"""Beginnings of the names of what decides who belongs to a community."""
+"""Key prefixes of the objects that decide who belongs to a community."""
 WORK = ("networks/", "datasets/", "releases/", "sessions/")
-"""Those of everything else that lasts. The hints of orchestrators, for example, do not."""
+"""Key prefixes of all other persistent objects. The leases of orchestrators, for example, are not persistent."""
 EVIDENCE = "community/evidence/"
 SERIES = ("community/ledger/", "community/draws/")
 TRIMMED = (*SERIES, EVIDENCE)
-"""Orchestrators delete the oldest objects here."""
+"""Key prefixes under which orchestrators delete the oldest objects."""
 LASTING = (*COMMUNITY, *WORK)
 
 _HASHED = re.compile(
@@ -31,7 +31,7 @@ _HASHED = re.compile(
 _PARTS = re.compile(
     r"community/intervals/|datasets/deleted/|datasets/shards/.*\.bin|releases/(weights|descriptions)/|sessions/"
 )
-"""Objects that only matter if another one names them. The receipts of steps are of no use without the PNodes' states."""
+"""Matches the keys of objects that only matter if another one references them. Step receipts are useless without the PNodes' states."""
 _NUMBER = re.compile(r"(.*/)(\d{20})")
 
 
@@ -42,12 +42,12 @@ def hash_in(key: str) -> Sha256 | None:
 
 
 def roots(keys: Iterable[str]) -> list[str]:
-    """Those that matter by themselves, except for sessions. Numbered ones come last, because they may refer to the others."""
+    """Returns the keys that matter by themselves, except for sessions. Numbered ones come last, because they may reference the others."""
     return sorted((key for key in keys if not _PARTS.match(key)), key=lambda key: (bool(_NUMBER.fullmatch(key)), key))
 
 
 def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
-    """The keys of each session, without hints and without what audits and contributors keep for a moment."""
+    """Group keys by session, without ``HEAD`` pointers and the temporary objects of audits and contributors."""
     found: dict[SessionId, set[str]] = {}
     for key in keys:
         if key.startswith("sessions/") and not key.endswith("/log/HEAD"):
@@ -58,12 +58,12 @@ def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
 
 
 def deleted_datasets(keys: Iterable[str]) -> set[str]:
-    """The manifests of those that were deleted on purpose."""
+    """Returns the manifest keys of the datasets that were deleted on purpose."""
     return {dataset.manifest_key(key.removeprefix(dataset.DELETED)) for key in keys if key.startswith(dataset.DELETED)}
 
 
 def before(key: str) -> str:
-    """The object with the number before that of this one; '' = there is none, or it may have been deleted."""
+    """Returns the previous key of a numbered series; '' = there is none, or it may have been deleted."""
     found = _NUMBER.fullmatch(key)
     if found is None or int(found[2]) <= 1 or key.startswith(TRIMMED):
         return ""
@@ -71,14 +71,14 @@ def before(key: str) -> str:
 
 
 def names_others(key: str) -> bool:
-    """Whether :func:`named` needs the bytes of an object."""
+    """Whether an object can reference others, so that :func:`named` needs its bytes."""
     return key.endswith(("/manifest.json", "/record.json")) or key.startswith(
         (release.DESCRIPTIONS, "releases/log/", "datasets/added/")
     )
 
 
 def named(key: str, data: bytes) -> dict[str, bool]:
-    """The objects that one names, and whether each must exist as long as it does. Raises :class:`ProtocolError` if it is malformed."""
+    """Returns the keys that an object references, and whether each must exist as long as it does. Raises :class:`ProtocolError`."""
     try:
         return _named(key, data)
     except (DCNRError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:

@@ -1,4 +1,4 @@
-"""The log of a session, as far as it matters for copies: which checkpoints it names, and which of them may still be used."""
+"""Replays a session's log for replication: which checkpoints it references, and which of them may still be used."""
 
 from __future__ import annotations
 
@@ -12,24 +12,25 @@ from dcnr.store.mirror.objects import read
 
 
 class Log:
-    """See the module's docstring."""
+    """A replayed session log, with its state and its valid checkpoints."""
 
     def __init__(self, session: SessionId) -> None:
         self.session = session
         self.state = SessionState()
         self.valid: tuple[Base, ...] = ()
-        """All commits that were not invalidated, the oldest first. Unlike those of :attr:`state`, they may have been dropped."""
+        """All committed checkpoints that were not invalidated, the oldest first. Unlike those of :attr:`state`, they may have been dropped."""
 
     @property
     def next_key(self) -> str:
         return log_key(self.session, self.state.last + 1)
 
     def fork(self) -> Log:
-        """A copy, which takes entries by itself."""
+        """Returns a copy that can be advanced independently."""
         return copy.copy(self)
 
     def take(self, data: bytes) -> Sha256 | None:
-        """Add the next entry. Returns the manifest that it names. Raises :class:`~dcnr.errors.ProtocolError`, and then changes nothing."""
+        """Apply the next entry. Returns the manifest that it references. Raises :class:`~dcnr.errors.ProtocolError`, and then changes
+        nothing."""
         entry, before = Entry.from_bytes(data), self.state
         self.state = apply_entry(before, entry)
         if entry.kind is Kind.COMMIT:
@@ -41,7 +42,7 @@ class Log:
         return self.state.base.manifest if entry.kind in PLACING else None
 
     async def read(self, store: Store) -> list[bytes]:
-        """Add the entries up to the first missing one, and return them. Raises :class:`~dcnr.errors.ProtocolError`."""
+        """Read and apply the entries up to the first missing one, and return them. Raises :class:`~dcnr.errors.ProtocolError`."""
         found = []
         while (data := await read(store, self.next_key)) is not None:
             self.take(data)

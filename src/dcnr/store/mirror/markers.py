@@ -35,14 +35,14 @@ class ContinuedElsewhere(Refused):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """The store that a mirror copies. ``stores``: as in :class:`~dcnr.session.lineage.Lineage`."""
+    """The primary store that a mirror copies. ``stores``: its id and its predecessors', as in :class:`~dcnr.session.lineage.Lineage`."""
 
     url: str
     stores: tuple[str, ...]
 
 
 async def source_of(mirror: Store) -> Source | None:
-    """``None`` = it has never been a mirror. Raises :class:`CorruptObject`."""
+    """Returns the primary store of a mirror; ``None`` = it has never been a mirror. Raises :class:`CorruptObject`."""
     data = await read(mirror, SOURCE)
     try:
         value = None if data is None else json.loads(data)
@@ -69,18 +69,18 @@ def _mirror_key(number: int) -> str:
 
 
 async def mirror_of(store: Store) -> str:
-    """The URL that the store keeps; '' = it has no mirror."""
+    """Returns the URL of the store's mirror; '' = it has none."""
     return "".join((await _mirrors(store))[-1:])
 
 
 async def remember(store: Store, url: str) -> None:
-    """Let the store keep the URL of its mirror."""
+    """Record the URL of its mirror in the store."""
     while "".join((known := await _mirrors(store))[-1:]) != url:
         await first(store, _mirror_key(len(known) + 1), url.encode())
 
 
 async def is_copy(mirror: Store, stores: tuple[str, ...]) -> bool:
-    """Whether it is the mirror of the store with these ids. Raises :class:`ContinuedElsewhere` if it was."""
+    """Whether ``mirror`` mirrors the store with these ids. Raises :class:`ContinuedElsewhere` if it did and was promoted."""
     source = await source_of(mirror)
     if source is None or source.stores != stores:
         return False
@@ -89,7 +89,7 @@ async def is_copy(mirror: Store, stores: tuple[str, ...]) -> bool:
 
 
 async def still_a_mirror(mirror: Store) -> None:
-    """Raises :class:`ContinuedElsewhere`."""
+    """Raise :class:`ContinuedElsewhere` if the mirror has been promoted to a store, or is being promoted."""
     if await exists(mirror, BEGUN):
         raise ContinuedElsewhere(f"{mirror.url} was continued as a store")
 

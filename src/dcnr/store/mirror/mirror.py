@@ -1,4 +1,4 @@
-"""Keeps a mirror up to date beside an orchestrator, which never waits for it, and knows how far it is behind."""
+"""Asynchronous replication of a store to its mirror: the orchestrator never waits for it, and knows the replication lag."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
 
 Open = Callable[[str, bool], Awaitable[Store]]
-"""Opens the store of a URL, and creates it if that is asked for."""
+"""Callback that opens the store at a URL, and creates it if its second argument is true."""
 
 _LISTING_SHARE = 0.005
-"""Share of the time in which a large store is listed."""
+"""Largest share of the time that is spent on listing a large store."""
 _PAUSE_MOST_S = 30.0
 _RELIST_S = 300.0
 _HINT_S = 60.0
@@ -28,20 +28,20 @@ _HINT_S = 60.0
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Lane:
-    """A part of the store that is copied by itself: an exclusion does not wait for a checkpoint, or for evidence, which is as large."""
+    """A part of the store that is replicated independently, so that an exclusion does not wait for a large checkpoint or evidence."""
 
     prefixes: tuple[str, ...]
     without: tuple[str, ...] = ()
     asked: asyncio.Event = field(default_factory=asyncio.Event)
     complete_at: float | None = None
-    """The mirror has everything that the store had at this time."""
+    """Loop time up to which the mirror has everything that the store had."""
     problem: str = ""
     copied_bytes: int = 0
 
 
 class Mirror:
-    """``source``: of ``store``. ``post`` gets events for the orchestrator. ``unix_s``: the wall clock, for people. ``tell``
-    gets a warning when the copying stops, and when it goes on."""
+    """Replicates ``store``, which ``source`` describes, to ``url`` in the background. ``post`` gets events for the orchestrator.
+    ``unix_s``: the wall clock, for display. ``tell`` gets a warning when the copying stops, and when it resumes."""
 
     def __init__(
         self,
@@ -68,14 +68,14 @@ class Mirror:
         self._changed = asyncio.Event()
         self._create = False
         self._stopped: set[_Lane] = set()
-        """Those whose last round could not use the mirror."""
+        """The lanes whose last round could not use the mirror."""
         self._opening: asyncio.Task[Store] | None = None
         self._hinted = -_HINT_S, -1
-        """When the mirror was last told that it is complete, and how much had been copied by then."""
+        """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
 
     async def reach(self, *, create: bool) -> None:
-        """Wait for the mirror for a short time. Raises :class:`UsageError` if the place cannot be the mirror, and
-        :class:`~dcnr.store.mirror.markers.ContinuedElsewhere`."""
+        """Try to open the mirror for a short time. Raises :class:`UsageError` if the place cannot be the mirror, and
+        ``ContinuedElsewhere``."""
         self._create = create
         try:
             async with asyncio.timeout(self._limits.store_open_s):
@@ -96,7 +96,7 @@ class Mirror:
         self._stopped.discard(lane)
 
     async def _opened(self) -> Store:
-        """One attempt at a time: that at a hanging file system never ends."""
+        """Open the mirror, with one attempt at a time: an attempt on a hanging file system never ends."""
         if self._opening is None or self._opening.done():
             self._opening = asyncio.create_task(self._claimed())
             self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())
@@ -112,7 +112,7 @@ class Mirror:
         return mirror
 
     async def run(self) -> None:
-        """Copy until this is cancelled, or the mirror was continued."""
+        """Replicate until this is canceled, or the mirror was promoted to a store."""
         lanes = [asyncio.create_task(self._copy(lane)) for lane in (self._community, self._work)]
         try:
             await asyncio.gather(*lanes)
@@ -166,7 +166,7 @@ class Mirror:
         self._changed = asyncio.Event()
 
     async def _pause(self, lane: _Lane, seconds: float) -> None:
-        """Until somebody asks, but not so short that questions keep the store busy."""
+        """Sleep between two rounds. A waiting client cuts that short, but not so much that requests keep the store busy."""
         least_s = self._limits.mirror_interval_s / 10
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
@@ -175,7 +175,7 @@ class Mirror:
         lane.asked.clear()
 
     async def _hint(self, mirror: Store) -> None:
-        """Whoever continues the mirror wants to know how old it is."""
+        """Write the time up to which the mirror is complete, so that a failover can report how old it is."""
         now, state = asyncio.get_running_loop().time(), self.state()
         if state.behind_s >= 0 and (now > self._hinted[0] + _HINT_S or state.copied_bytes != self._hinted[1]):
             self._hinted = now, state.copied_bytes
@@ -192,7 +192,7 @@ class Mirror:
         )
 
     async def caught_up(self, part: str) -> MirrorState:
-        """Wait for a short time until the mirror has all that the store has now of ``community`` or ``work``. Then it is 0 s behind."""
+        """Wait briefly until the mirror has all that the store has now of ``community`` or ``work``. Then the reported lag is 0 s."""
         lane, asked_at = self._community if part == "community" else self._work, asyncio.get_running_loop().time()
         lane.asked.set()
         with suppress(TimeoutError):

@@ -13,7 +13,7 @@ _CHUNK_BYTES = 4 << 20
 
 
 async def read(store: Store, key: str) -> bytes | None:
-    """``None`` = there is no such object."""
+    """Returns the bytes of an object; ``None`` = there is no such object."""
     try:
         return await store.get(key)
     except NotFound:
@@ -42,9 +42,8 @@ async def first(store: Store, key: str, data: bytes) -> bytes:
 
 
 async def copy(source: Store, key: str, target: Store, to: str = "") -> int:
-    """Copy an object unless the target has it, with one chunk in memory. Returns its size. ``to``: another name for it.
-
-    Raises :class:`NotFound`, and :class:`~dcnr.errors.CorruptObject` if it has not the hash that its name says."""
+    """Copy an object unless the target has it, with one chunk in memory. Returns its size. ``to``: its key in the target. Raises
+    :class:`NotFound`, and :class:`~dcnr.errors.CorruptObject` if its hash is not the one in its key."""
     size = await source.size(key)
 
     async def chunks() -> AsyncIterator[bytes]:

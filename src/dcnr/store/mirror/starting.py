@@ -1,4 +1,4 @@
-"""What an orchestrator does about mirrors before it writes to its store."""
+"""The mirror handling at an orchestrator's start, before its first write: fences a replaced store, promotes a mirror, starts replication."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dcnr.store.mirror.objects import exists, first
 
 
 async def refuse_if_continued(store: Store, open: Open, limits: Limits) -> bool:
-    """Raises :class:`Refused` if the store was continued from its mirror. Returns whether it is sure that it was not."""
+    """Raises :class:`Refused` if the store's mirror was promoted in its place. Returns whether it is certain that it was not."""
     url, stores = await markers.mirror_of(store), await markers.stores_of(store)
     if await exists(store, SUPERSEDED):
         raise Refused(refusal(store.url, url))
@@ -53,8 +53,8 @@ async def begin(
     unix_s: Callable[[], float],
     tell: Callable[[str], None],
 ) -> tuple[Lineage, Mirror | None]:
-    """Continue the store if it is a mirror, and prepare its own mirror. ``wanted``: a URL, '' = none, ``None`` = the one that the store
-    keeps. ``sure``: from :func:`refuse_if_continued`. ``tell`` gets what people should know. Raises what :meth:`Mirror.reach` does."""
+    """Promote the store if it is a mirror, and prepare its own mirror. ``wanted``: a URL, '' = none, ``None`` = the recorded one. ``sure``:
+    from :func:`refuse_if_continued`. ``tell`` gets messages for the user. Raises what :meth:`Mirror.reach` does."""
     known = await markers.mirror_of(store)
     url, mirror = known if wanted is None else wanted, None
     if url:

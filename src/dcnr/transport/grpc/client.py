@@ -28,14 +28,12 @@ _METHODS = {
     for message in MESSAGE_CLASSES
     if proto_class(message).DESCRIPTOR is method.input_type
 }
-"""Requests, with the path and the reply of their RPCs."""
+"""RPC path and reply class for each request class."""
 
 
 class OrchestratorClient:
-    """Calls to the orchestrator at ``address``. Use it on one asyncio loop, and ``close`` it there.
-
-    Raises the error class that the orchestrator sends, and :class:`Unreachable` if nothing answers.
-    """
+    """gRPC client of the orchestrator at ``address``. Use it on one asyncio loop, and ``close`` it there. Raises the error class that the
+    orchestrator sends, and :class:`Unreachable` if nothing answers."""
 
     def __init__(
         self, address: str, limits: Limits = LIMITS, http_proxy: str = "", security: Security | None = None
@@ -92,8 +90,8 @@ class OrchestratorClient:
         return self._channel
 
     async def _failed(self, error: grpc.aio.AioRpcError) -> DCNRError:
-        """The error for a failed call. If another program answers at the address, the next call finds out who it is, and if nobody
-        does, the next client: a host name may stand for several machines."""
+        """Convert the error of a failed call, and drop the pinned certificate: after a changed certificate the next call identifies the
+        server again, and after no answer the next client does, because a host name may stand for several machines."""
         found = status.from_rpc_error(error, self.address)
         if isinstance(found, Unreachable):
             self._channels.forget(self.address)

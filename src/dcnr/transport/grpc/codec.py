@@ -58,7 +58,7 @@ class _Plan:
 
 
 def to_proto(message: Message) -> Any:
-    """Convert to protobuf. Raises :class:`WireError` if a value does not fit its field."""
+    """Convert a message dataclass to protobuf. Raises :class:`WireError` if a value does not fit its field."""
     return _encode(_PLANS[type(message)], message)
 
 

@@ -1,9 +1,8 @@
-"""Encrypted connections between members of a community, and proofs of who is at both ends.
+"""TLS between the members of a community, with certificate pinning and authentication of both ends.
 
-gRPC verifies a server's certificate, but has no callback to decide about it. So before the first channel to an address, a TLS
-connection reads the certificate there. The channel then accepts only this one, and the first call on it (``Introduce``) must
-return a record, signed by a member, with the hash of this certificate. Clients have no certificates. They prove their key in
-the metadata of every call.
+gRPC verifies a server's certificate, but has no callback to decide about it. So before the first channel to an address, a TLS connection
+reads the certificate there. The channel pins it, and the first call (``Introduce``) must return a record, signed by a member, with its
+hash. Clients have no certificates. They prove their key in the metadata of every call.
 """
 
 from __future__ import annotations
@@ -35,19 +34,19 @@ METADATA = "dcnr-proof-bin"
 INTRODUCE = "/dcnr.v1.Membership/Introduce"
 _Metadata = tuple[tuple[str, bytes], ...]
 _CALLERS_KEPT = 10_000
-"""Proofs of members whose signatures were checked."""
+"""Size of the cache of members' proofs whose signatures were verified."""
 _PROOF_BYTES = 4096
 """Largest proof. With an admission it has less than 1 KB."""
 _NETWORK_BITS = 64
-"""Whoever has one IPv6 address has all that begin with the same bits."""
+"""Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
 _NEXT_ADDRESS_S = 0.25
-"""If one address of a host name has not answered after this time, the next one is tried at the same time, as in RFC 8305."""
+"""Happy Eyeballs delay (RFC 8305): after this time without an answer, the next address of a host name is tried in parallel."""
 _LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Pin:
-    """The certificate at an address, in PEM form, and the peer that has it."""
+    """The pinned certificate of an address, in PEM form, and the peer that has it."""
 
     certificate: bytes
     sha256: Sha256
@@ -56,7 +55,7 @@ class _Pin:
 
 
 class Security:
-    """Who this process is, and with whom it speaks. ``certificate``: of its own server, if it has one."""
+    """The credentials of this process, and the authentication of its servers and callers. ``certificate``: its own server's, if any."""
 
     def __init__(
         self,
@@ -70,16 +69,15 @@ class Security:
         environment: Mapping[str, str] | None = None,
         learned: Callable[[], None] = lambda: None,
     ) -> None:
-        """``environment``: its variables say to whom to connect without the proxy. ``learned`` is called when a server has shown a newer
-        charter."""
+        """Connects to nobody yet. ``environment`` has the no-proxy variables. ``learned`` is called when a server shows a newer charter."""
         self.community = community
         self.certificate = certificate
         self.admission: tuple[Signed, ...] = ()
-        """Of this process, once it has joined."""
+        """The signed admission of this process, once it has joined."""
         self.machine: Security | None = None
-        """For a person's commands: the PNode on the same machine, as which they make calls that any member may make."""
+        """In a person's commands: the credentials of the PNode on the same machine, used for the calls that any member may make."""
         self.record: Signed | None = None
-        """Its own record, if it has a server."""
+        """The signed peer record of this process, if it has a server."""
         self.route: Callable[[str], Awaitable[str]] = transport.direct
         self.signer = signer
         self.peer = peer
@@ -93,7 +91,7 @@ class Security:
         self._allowances = Allowances(limits.calls_per_s, limits.calls_burst)
         self._strangers = Allowances(limits.strangers_per_s, limits.strangers_burst)
         self._changes = 0
-        """State of the community for which callers were checked."""
+        """Value of ``Community.changes`` for which the cached callers were verified."""
 
     # --- as a client ----------------------------------------------------------------------------------------
 
@@ -118,7 +116,7 @@ class Security:
         return _Proving(self._channel(target, receive_bytes, pin.certificate, http_proxy), prove)
 
     def forget(self, address: str) -> None:
-        """The address did not answer. Another program may be there next time."""
+        """Drop the pinned certificate of an address that did not answer: another program may be there next time."""
         self._pins.pop(address, None)
 
     def check_member(self, address: str) -> None:
@@ -164,7 +162,7 @@ class Security:
         return _Pin(certificate=pem, sha256=found, introduced=introduced, record=record)
 
     def _proof(self, certificate: Sha256) -> tuple[tuple[str, bytes], ...]:
-        """The metadata for the server with this certificate: signed once, and again after another admission."""
+        """Returns the call metadata that authenticates this process to the server with this certificate. It is cached per admission."""
         admission, metadata = self._proofs.get(certificate, (None, ()))
         if admission != self.admission:
             signed = prove(self.signer, self.community.id, self.peer, certificate)
@@ -185,7 +183,7 @@ class Security:
         return Introduced(record=self.record, charters=self.community.charters.envelopes, admission=self.admission)
 
     def caller(self, context: Any) -> Caller:
-        """Who makes a call. Raises :class:`ProtocolError` for an invalid proof, and :class:`Refused` for a missing one."""
+        """Authenticate and rate-limit a caller. Raises :class:`ProtocolError` for an invalid proof, :class:`Refused` for a missing one."""
         if not _is_encrypted(context):
             return _LOCAL
         caller = self._proven(context)
@@ -215,14 +213,14 @@ class Security:
             except WireError as error:
                 raise ProtocolError(f"malformed proof: {error}") from error
             known = self.community.caller(proof, self.certificate.sha256)
-            if known.roles:  # Strangers cannot displace members.
+            if known.roles:  # Non-members cannot evict members from the cache.
                 while len(self._callers) >= _CALLERS_KEPT:
                     del self._callers[next(iter(self._callers))]
                 self._callers[data] = known
         return known
 
     def admit(self, context: Any, call: str) -> Caller:
-        """Raises :class:`Refused` if the caller may not make the call of this name, and :class:`ProtocolError`."""
+        """Authenticate the caller and authorize the call of this name. Raises :class:`Refused` and :class:`ProtocolError`."""
         caller = self.caller(context)
         self.community.check_call(caller, call)
         return caller
@@ -246,15 +244,14 @@ class Security:
 
 
 class _Proving:
-    """A channel whose calls have a proof in their metadata. ``prove`` gives that for the call of a name. It is asked each time,
-    because the caller may have got another admission."""
+    """A channel that adds the caller's proof to the metadata. ``prove`` is asked for each call, because the admission may change."""
 
     def __init__(self, channel: Any, prove: Callable[[str], _Metadata]) -> None:
         self._channel = channel
         self._prove = prove
 
     def __getattr__(self, kind: str) -> Any:
-        """``unary_unary`` and the other three."""
+        """Wrap the channel's ``unary_unary``, ``unary_stream``, ``stream_unary`` or ``stream_stream``."""
         make = getattr(self._channel, kind)
 
         def method(path: str, *codecs: Any) -> Any:
@@ -269,7 +266,7 @@ class _Proving:
 
 
 def _reason(error: OSError | EOFError) -> str:
-    """Without the numbers and addresses that asyncio adds."""
+    """Returns the text of a connection error, without the numbers and addresses that asyncio adds."""
     number = error.errno if isinstance(error, OSError) else None
     return os.strerror(number) if number is not None and number > 0 else str(error) or "no answer"
 

@@ -1,4 +1,4 @@
-"""A client of the data service of an orchestrator, and of the states that PNodes keep for others."""
+"""gRPC client of an orchestrator's data service, and of the peer snapshots and inference service of PNodes."""
 
 from __future__ import annotations
 
@@ -41,10 +41,9 @@ _T = TypeVar("_T")
 class DataClient:
     """A client of the data service at one address, or at those of the peers that ``resolve`` finds.
 
-    Calls are repeated after temporary errors, with growing pauses, until ``transfer_timeout_s`` has passed without progress.
-    Then the last error is raised. :class:`Unreachable` from ``resolve`` is also a temporary error. Another PNode, whose
-    address is given, is only asked again after progress, for ``begun_kept_s``. If the caller repeats such a transfer within
-    ``interrupted_kept_s``, it continues where it was.
+    Calls are retried with backoff after temporary errors (including :class:`Unreachable` from ``resolve``), until ``transfer_timeout_s``
+    has passed without progress. Then the last error is raised. Another PNode, whose address is given, is only retried after progress, for
+    ``begun_kept_s``. Such a transfer resumes where it was if the caller repeats it within ``interrupted_kept_s``.
     """
 
     def __init__(
@@ -58,11 +57,10 @@ class DataClient:
         down: Pacer | None = None,
         uplink: Uplink | None = None,
     ) -> None:
-        """``pacer`` limits the rate of uploads, ``down`` that of downloads. ``uplink``: what uploads to PNodes share with this process's
-        server."""
+        """Connects lazily. ``pacer`` throttles uploads, ``down`` downloads. Uploads to PNodes share ``uplink`` with this process's server."""
         self._uplink = uplink or Uplink(limits)
         self._uploads = Interrupted[tuple[str, Progress]](limits)
-        """Name and progress."""
+        """Interrupted uploads that can be resumed, each with its name and progress."""
         self._downloads = Interrupted[_Download](limits)
         self._resolve = resolve
         self._pacer = pacer or Pacer()
@@ -75,11 +73,11 @@ class DataClient:
         """Connections on which a service was silent, until their last calls have ended."""
         self._closed = False
         self._indirect: dict[str, _Pause] = {}
-        """Services whose newest signed URL could not be read from here."""
+        """Backoff for each service whose newest presigned URL could not be read from here."""
         self._pnodes: set[str] = set()
         """Addresses of other PNodes. At all others, only an orchestrator is accepted."""
         self._released: set[str] = set()
-        """Services that have only the call ``PutObject``."""
+        """Addresses of older services that lack resumable uploads and only have ``PutObject``."""
 
     async def __aenter__(self) -> DataClient:
         return self
@@ -99,7 +97,7 @@ class DataClient:
     # --- objects and rows of sessions: ObjectTransfer ------------------------------------------------------
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
-        """One tensor of shape [rows, ...] per column of ``ref``, each checked against its sha256."""
+        """Fetch examples: one tensor of shape [examples, ...] per column of ``ref``, each checked against its sha256."""
         progress = Progress()
         return await self._retried(
             peer, lambda address, left_s: self._rows(address, ref, left_s, progress), progress=progress
@@ -108,10 +106,7 @@ class DataClient:
     async def get_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
-        """Read a state object. Raises :class:`CorruptObject` if its hash is not ``sha256``.
-
-        It is read directly from the store if possible, else through the data service.
-        """
+        """Read a state object, directly from the store if possible, else through the data service. Raises :class:`CorruptObject`."""
         download = _Download(key=_object_key(session, sha256), sha256=sha256, token=token)
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key
@@ -205,10 +200,10 @@ class DataClient:
             peer, lambda address, left_s: self._get(address, download, left_s), progress=download.progress
         )
 
-    # --- answers of PNodes -----------------------------------------------------------------------------------
+    # --- inference at PNodes -------------------------------------------------------------------------------
 
     async def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
-        """Ask a PNode, once. Raises :class:`Unreachable` if it is silent or gone, and its refusal."""
+        """Stream the response to an inference request, without retries. Raises the PNode's refusal, :class:`Unreachable` if it is silent."""
         address = ",".join(addresses)
         self._pnodes.add(address)
         async with aclosing(self._streamed(address, "Answer", to_proto(question))) as replies:
@@ -250,7 +245,7 @@ class DataClient:
                 call.cancel()
 
     async def _read(self, address: str, request: Any) -> AsyncGenerator[Any, None]:
-        """The chunks of an object. A PNode is told of their arrival, unless it is of a version without ``ReadObject``."""
+        """Stream the chunks of an object. Each is acknowledged to a PNode, unless it is of a version without ``ReadObject``."""
         if address in self._pnodes:
             path, reply = _data_method("ReadObject")
             answers, begun = Answers(request), False
@@ -282,7 +277,7 @@ class DataClient:
 
     @asynccontextmanager
     async def _watched(self, address: str, connection: _Channel, call: Any) -> AsyncIterator[None]:
-        """Raises :class:`Unreachable` if the service is silent for too long."""
+        """Monitor ``call`` while the block runs. Raises :class:`Unreachable` if the service is silent for too long."""
         async with connection.watch.over(call):
             try:
                 yield
@@ -293,12 +288,12 @@ class DataClient:
                 raise Unreachable(f"{address}: {connection.watch.silent}") from error
 
     def _give_up(self, address: str, connection: _Channel) -> None:
-        """The next call opens another connection to a silent service. This one is closed after its last call."""
+        """Retire the connection to a silent service: the next call opens another one, and this one is closed after its last call."""
         if self._channels.get(address) is connection:
             self._given_up.append(self._channels.pop(address))
 
     async def _get(self, address: str, download: _Download, left_s: float, signed: bool = False) -> bytes:
-        """Raises :class:`_Elsewhere` if the object cannot be read from its signed URL."""
+        """Make one attempt to download an object. Raises :class:`_Elsewhere` if it cannot be read from its presigned URL."""
         key, content = download.key, download.content
         request = services_pb2.GetObject(key=key, token=download.token, signed=signed, start=content.tell())
         size: int | None = None
@@ -335,7 +330,7 @@ class DataClient:
         return data
 
     def _extend(self, deadline: asyncio.Timeout, size: int) -> None:
-        """Allow the time that ``size`` more bytes take on a slow line."""
+        """Extend a deadline by the time that ``size`` more bytes take on a slow connection."""
         end = deadline.when()
         assert end is not None
         deadline.reschedule(end + size / self._limits.upload_least_bytes_per_s)
@@ -443,7 +438,7 @@ class DataClient:
         progress: Progress | None = None,
         address: str = "",
     ) -> _T:
-        """See the class. ``address``: of another PNode."""
+        """Run ``attempt``, and retry it with backoff after the errors in ``again``. ``address``: of another PNode."""
         limits, loop = self._limits, asyncio.get_running_loop()
         patience_s = limits.begun_kept_s if address else limits.transfer_timeout_s
         end = loop.time() + (0.0 if address else patience_s)
@@ -478,7 +473,7 @@ class DataClient:
         return self._resolve(peer)
 
     async def _open(self, addresses: str) -> Any:
-        """A channel to the first of a PNode's addresses that has a way."""
+        """Open a channel to the first reachable one of a PNode's comma-separated addresses."""
         reasons = []
         for address in addresses.split(","):
             try:
@@ -493,7 +488,7 @@ class DataClient:
 
     @asynccontextmanager
     async def _connected(self, address: str) -> AsyncIterator[_Channel]:
-        """A connection that is kept for the next call. Unused ones are closed, because their PNodes may be gone."""
+        """Borrow the pooled connection to an address. Idle connections are closed, because their PNodes may be gone."""
         if self._closed:
             raise Unreachable(f"{address}: the connections of this client are closed")
         now = asyncio.get_running_loop().time()
@@ -540,7 +535,7 @@ class _Channel:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Pause:
-    """No signed URL of a service is used ``until`` this time of the loop."""
+    """Backoff after a failed direct read: no presigned URL of the service is used ``until`` this loop time."""
 
     until: float
     length_s: float
@@ -558,12 +553,12 @@ class _Download:
 
 
 class _Elsewhere(Exception):
-    """An object could not be read from its signed URL."""
+    """An object could not be read from its presigned URL."""
 
 
 @asynccontextmanager
 async def _in_time(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout]:
-    """Raises :class:`Unreachable` after ``left_s``, which can be extended when the size of a download is known."""
+    """Yield a deadline of ``left_s``, which can be extended when the size of a download is known. Raises :class:`Unreachable`."""
     try:
         async with asyncio.timeout(left_s) as deadline:
             yield deadline
@@ -573,7 +568,7 @@ async def _in_time(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout
 
 @contextmanager
 def _explained(address: str) -> Iterator[None]:
-    """Raises the error of a call as one of ours, and :class:`Unreachable` if the call was cancelled but not its task."""
+    """Translate gRPC errors to :class:`DCNRError`; :class:`Unreachable` if the call was canceled but not its task."""
     try:
         yield
     except grpc.aio.AioRpcError as error:

@@ -23,29 +23,29 @@ from dcnr.transport.grpc.generated import reachability_pb2
 SERVICE = reachability_pb2.DESCRIPTOR.services_by_name["Reachability"]
 _MINUTE_S = 60.0
 _REACHED_MOST = 10_000
-"""Peers whose addresses are remembered. Each takes some hundred bytes."""
+"""Most peers whose confirmed addresses are remembered. Each takes some hundred bytes."""
 
 logger = logging.getLogger(__name__)
 
 
 class DialBack:
-    """The service ``Reachability`` of a server."""
+    """The gRPC service ``Reachability``, which dials back to a caller to test whether it accepts connections."""
 
     def __init__(self, peer: PeerId, channels: transport.Channels, limits: Limits) -> None:
         self.relays: Callable[[], Sequence[str]] = tuple
-        """Addresses of relays that this process knows."""
+        """Returns the addresses of the relays that this process knows."""
         self._peer = peer
         self._channels = channels
         self._limits = limits
         self._asked: dict[str, deque[float]] = {}
-        """When each address has asked, for a minute."""
+        """Times of the requests of each source address in the last minute, for rate limiting."""
         self._reached: dict[PeerId, tuple[str, ...]] = {}
         """The addresses at which peers were reached the last time."""
         self._running = 0
 
     @property
     def methods(self) -> dict[str, Callable[[Any, Any], Awaitable[Any]]]:
-        """The service's calls."""
+        """The handlers of the service, by RPC name."""
         return {"DialBack": self._dial_back, "Identify": self._identify}
 
     async def _identify(self, _request: Any, _context: Any) -> Any:
@@ -72,16 +72,16 @@ class DialBack:
         return reachability_pb2.DialledBack(seen=seen, ports=found, relays=self.relays(), peer=self._peer)
 
     def _remember(self, peer: PeerId, version: int, addresses: Sequence[str]) -> None:
-        """``version`` of IP: a peer may have asked with the other one before."""
+        """Record where a peer was reached with IP ``version``, and keep its addresses of the other version."""
         others = [a for a in self._reached.pop(peer, ()) if a.startswith("[") is (version == 4)]
         self._reached[peer] = (*others, *addresses)
         while len(self._reached) > _REACHED_MOST:
             del self._reached[next(iter(self._reached))]
 
     def confirmed(self, peer: PeerId, addresses: Sequence[str], context: Any) -> tuple[str, ...]:
-        """Those of a caller's addresses that may be passed on. Nobody can make others connect to a stranger: a direct address
-        must lead to where the caller is, or where this process has reached it, and a relay must be known here. Nobody outside a local
-        network can name addresses in it."""
+        """Returns those of a caller's addresses that may be passed on, so that nobody can direct others to a third party. A direct address
+        must be the caller's source, or one at which it was reached. A relay must be known here. Only callers in a LAN can name addresses in
+        it."""
         source = transport.caller_address(context)
         if source is None or source.is_loopback:
             return tuple(addresses)
@@ -99,7 +99,7 @@ class DialBack:
         return tuple(filter(is_own, addresses))
 
     def _count(self, source: str) -> None:
-        """Raises an error if there are too many requests, from this address or altogether."""
+        """Rate-limit dial-backs. Raises an error if there are too many requests, from this address or altogether."""
         if self._running >= self._limits.dial_backs_at_once:
             raise NoCapacity("this peer connects back to many others at the moment: ask again later")
         now = asyncio.get_running_loop().time()
@@ -114,7 +114,7 @@ class DialBack:
         times.append(now)
 
     async def connect(self, host: str, port: int, peer: PeerId) -> str:
-        """Why ``peer`` cannot be reached there; '' = it can."""
+        """Dial ``peer`` at a host and port. Returns why it cannot be reached there; '' = it can."""
         address = join_address(host, port)
         try:
             async with asyncio.timeout(self._limits.dial_timeout_s):

@@ -1,7 +1,5 @@
-"""The connections within a group (``proto/dcnr/v1/group.proto``): members offer themselves to the leader, which calls their parts.
-
-Only the leader's PNode has an event loop. Its computing process and the members call and answer in threads that compute.
-"""
+"""gRPC within a group (``proto/dcnr/v1/group.proto``): group machines offer themselves to the leader, which calls their model partitions.
+Only the leader's PNode has an event loop. Its worker process and the group machines call and answer in compute threads."""
 
 from __future__ import annotations
 
@@ -29,7 +27,7 @@ from dcnr.transport.grpc.generated.group_pb2 import GroupOffer, GroupPiece, Grou
 _LEADER, _MEMBER = "dcnr.v1.Group", "dcnr.v1.GroupPart"
 _PIECES: dict[str, Any] = {"request_deserializer": GroupPiece.FromString, "response_serializer": transport.serialize}
 _PATIENCE = ("grpc.http2.ping_timeout_ms", int(LIMITS.member_patience_s * 1000))
-"""Without it, a process that hangs is noticed after more than a minute."""
+"""gRPC option for the ping timeout. Without it, a process that hangs is noticed after more than a minute."""
 _SERVER = [*transport.server_options(LIMITS), _PATIENCE]
 _CHANNEL = [
     *transport.channel_options(LIMITS, transport.message_bytes(LIMITS)),
@@ -39,7 +37,7 @@ _CHANNEL = [
 
 
 class Secret:
-    """What a machine shows and accepts at both ends of connections."""
+    """Mutual TLS credentials, for server and client, derived from the secret of a group."""
 
     def __init__(self, secret: str) -> None:
         root, own = group_certificate(secret)
@@ -51,19 +49,19 @@ class Secret:
 
 
 class Leader:
-    """Accepts members whose bits equal those of ``own``, and tells ``changed`` who is there."""
+    """The leader's gRPC server: accepts group machines whose numeric class equals that of ``own``, and reports them to ``changed``."""
 
     def __init__(self, secret: Secret, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]) -> None:
         self._secret, self._own, self._changed = secret, own, changed
         self._members: dict[str, Member] = {}
         self._notes: dict[str, asyncio.Queue[str | None]] = {}
-        """What is to be sent to each member; ``None`` ends its call."""
+        """Queue of idle reasons to send to each group machine; ``None`` ends its call."""
         lend = grpc.unary_stream_rpc_method_handler(self._lend, GroupOffer.FromString, transport.serialize)
         handler = grpc.method_handlers_generic_handler(_LEADER, {"Lend": lend})
         self._server = grpc.aio.server(handlers=[handler], options=_SERVER)
 
     async def listen(self, address: str) -> int:
-        """Returns the port. Raises :class:`AddressInUse`."""
+        """Start the server. Returns its port. Raises :class:`AddressInUse`."""
         try:
             port = int(self._server.add_secure_port(address, self._secret.server))
         except RuntimeError as error:
@@ -77,7 +75,7 @@ class Leader:
         await self._server.stop(None)
 
     def note(self, address: str, idle: str) -> None:
-        """Tell a member why it has nothing to do; '' = it has a part of a model. It only hears of changes."""
+        """Tell a group machine why it is idle; '' = it has a partition of a model. Only changes are sent."""
         if (notes := self._notes.get(address)) is not None and notes.empty():
             notes.put_nowait(idle)
 
@@ -124,7 +122,7 @@ class Leader:
 
 
 async def _until_lost(channel: Any, notes: asyncio.Queue[str | None]) -> None:
-    with suppress(*transport.BROKEN):  # The channel is closed with the member's call.
+    with suppress(*transport.BROKEN):  # The channel is closed with the group machine's call.
         while await _connects(channel):
             await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)
     notes.put_nowait(None)
@@ -139,7 +137,7 @@ async def _connects(channel: Any) -> bool:
 
 
 class PartClient:
-    """Implements :class:`dcnr.runtime.ports.MemberCalls`."""
+    """The leader's blocking RPC client for one group machine. Implements :class:`dcnr.runtime.ports.MemberCalls`."""
 
     def __init__(self, secret: Secret, address: str) -> None:
         self._address = address
@@ -147,7 +145,7 @@ class PartClient:
         self._call = self._channel.stream_stream(f"/{_MEMBER}/Call", transport.serialize, GroupPiece.FromString)
 
     def call(self, parcel: Parcel) -> Parcel:
-        # It has no deadline, because nobody knows how long a computation takes. Pings notice a member that is gone.
+        # No deadline, because nobody knows how long a computation takes. Pings notice a machine that is gone.
         call: Any = self._call(_pieces(parcel))
         try:
             return _parcel(call)
@@ -160,7 +158,7 @@ class PartClient:
         self._channel.close()
 
 
-# --- a member --------------------------------------------------------------------------------------------------
+# --- a group machine -------------------------------------------------------------------------------------------
 
 
 def lend(
@@ -171,9 +169,8 @@ def lend(
     accepted: Callable[[], None],
     idle: Callable[[str], None] = lambda reason: None,
 ) -> None:
-    """Let the leader call ``part`` until it is lost. ``own.gflops``: of all threads. ``idle`` gets each :meth:`Leader.note`.
-
-    Raises :class:`Refused` if it will never accept this machine, and otherwise :class:`Unreachable`."""
+    """Serve ``part`` to the leader until it is lost. ``own.gflops`` is for all threads. ``idle`` gets each :meth:`Leader.note`. Raises
+    :class:`Refused` if the leader will never accept this machine, and otherwise :class:`Unreachable`."""
 
     def answer(pieces: Iterator[GroupPiece], context: Any) -> Iterator[GroupPiece]:
         done = outcome(part, 0, _parcel(pieces))
@@ -233,7 +230,7 @@ def _pieces(parcel: Parcel) -> Iterator[GroupPiece]:
 
 
 def _parcel(pieces: Iterable[GroupPiece]) -> Parcel:
-    """Raises :class:`ComputeError` for a failure."""
+    """Reassemble a parcel from its stream of messages. Raises :class:`ComputeError` if they report a failure or end early."""
     rest = iter(pieces)
     first = next(rest, GroupPiece(failure="the call has ended early"))
     if first.failure:

@@ -1,4 +1,4 @@
-"""Transfers that have failed, until they are asked for again."""
+"""A cache of interrupted transfers, so that a retry can resume them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _T = TypeVar("_T")
 
 
 class Interrupted(Generic[_T]):
-    """Keeps at most ``interrupted_most`` of them, each for ``interrupted_kept_s``."""
+    """Holds at most ``interrupted_most`` interrupted transfers, each for ``interrupted_kept_s``."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits

@@ -28,9 +28,9 @@ from dcnr.transport.grpc.generated import link_pb2
 from dcnr.transport.grpc.transport import BROKEN, EOF, cancelled_from_outside, message_bytes
 
 BUNDLED_MOST = 64
-"""Control frames in one message."""
+"""Most control frames that are bundled into one gRPC message."""
 HASH_INLINE_BYTES = 256 << 10
-"""For fewer bytes, hashing in a thread costs more than it saves."""
+"""Largest tensor that is hashed on the event loop: up to this size, a thread costs more than it saves."""
 
 _KINDS = {
     message: field.name
@@ -38,7 +38,7 @@ _KINDS = {
     for message in MESSAGE_CLASSES
     if proto_class(message).DESCRIPTOR is field.message_type
 }
-"""Control messages with their fields of ``Frame``."""
+"""The field of ``Frame`` for each class of control message."""
 _CHUNK_TAG = bytes([link_pb2.Frame.DESCRIPTOR.fields_by_name["chunk"].number << 3 | 2])
 _LENGTH_DELIMITED = 2
 """Wire type of protobuf for messages, texts and bytes."""
@@ -63,19 +63,14 @@ def control_frame(message: Message) -> bytes:
 
 
 def chunk_frame(chunk: Any, data: memoryview) -> bytes:
-    """The frame of one chunk. ``chunk``: its other fields.
-
-    Equal to ``Frame(chunk=Chunk(..., data=...)).SerializeToString()``, which would copy the bytes twice.
-    """
+    """Serialize ``Frame(chunk=Chunk(..., data=data))`` with one copy of ``data`` instead of two. ``chunk`` has the other fields."""
     head = chunk.SerializeToString() + _DATA_TAG + _varint(len(data))
     return b"".join((_CHUNK_TAG, _varint(len(head) + len(data)), head, data))
 
 
 def split_chunk(frame: bytes) -> tuple[Any, memoryview] | None:
-    """The chunk in a frame without its data, and the data; ``None`` if the frame is something else, or written in another order.
-
-    protobuf copies the data when it parses them, and again whenever they are read.
-    """
+    """Split a frame into its chunk's header and a view of its data, which protobuf would copy at parsing and at every read. Returns
+    ``None`` if the frame is no chunk, or has its fields in another order."""
     try:
         if not frame.startswith(_CHUNK_TAG):
             return None
@@ -97,7 +92,7 @@ def split_chunk(frame: bytes) -> tuple[Any, memoryview] | None:
 
 
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number at a position, and the position after it. Raises ``IndexError`` at the end of the data."""
+    """Returns the varint at a position, and the position after it. Raises ``IndexError`` at the end of the data."""
     value = shift = 0
     while True:
         byte = data[at]
@@ -129,7 +124,7 @@ class Partial:
     hasher: Any = None
     hashing: asyncio.Future[None] | None = None
     forgetting: asyncio.TimerHandle | None = None
-    """Runs while there is no link on which the tensor could go on."""
+    """Timer that drops the partial tensor; it runs while there is no link on which the transfer could resume."""
 
     async def take(self, data: memoryview) -> None:
         """Copy the next bytes, and hash them while more arrive."""
@@ -163,12 +158,12 @@ class _Departing:
     offset: int
     begins: bool = True
     unwanted: bool = False
-    """The peer needs no more of it."""
+    """Whether the peer has refused the rest of the tensor."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pace:
-    """How fast this process may send and receive, all its connections together."""
+    """The bandwidth limits of this process, for all its connections together."""
 
     up: Pacer = field(default_factory=Pacer)
     down: Pacer = field(default_factory=Pacer)
@@ -176,23 +171,21 @@ class Pace:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Terms:
-    """What the two Hellos of a link say besides who is there."""
+    """The features and the resume positions that the handshake of a link has negotiated."""
 
     alive: bool = False
-    """The peer says that it lives, and understands the frames that come with that."""
+    """Whether the peer sends keepalives, and understands acknowledgments and split control frames."""
     bundles: bool = False
-    """The peer takes several control frames in one message."""
+    """Whether the peer accepts several control frames in one message."""
     here: Partial | None = None
-    """A tensor that had begun to arrive on an older link, as we have told the peer."""
+    """The tensor that was partly received here on an older link, as announced to the peer."""
     there: tuple[Any, int] | None = None
-    """The same of the peer: the header and how many bytes it has."""
+    """The tensor that the peer has partly received: its header, and how many bytes the peer has."""
 
 
 class Link:
-    """A link after its handshake. ``dialled`` = opened by this side; ``nonce`` identifies it at both ends.
-
-    ``ended`` is called once, synchronously, with the link, the reason, and whether the driver should hear of it.
-    """
+    """A link after its handshake. ``dialled`` = opened by this side; ``nonce`` identifies it at both ends. ``ended`` is called once,
+    synchronously, with the link, the reason, and whether the driver should be notified."""
 
     def __init__(
         self,
@@ -214,17 +207,17 @@ class Link:
         self.nonce = nonce
         self.dialled = dialled
         self.check: Callable[[], object] = lambda: None
-        """Raises a :class:`DCNRError` if the peer does not belong to the community any more."""
+        """Membership check, which raises a :class:`DCNRError` if the peer does not belong to the community any more."""
         self.relayed = False
-        """Whether the way leads through a relay."""
+        """Whether the connection goes through a relay."""
         self.fell_silent: Callable[[], object] = lambda: None
         """Called before the link ends because the peer was silent."""
         self.wire_errors = 0
         """Number of malformed frames received. The first one ends the link."""
         self.flooded = False
-        """The link ended because the peer sent too many frames."""
+        """Whether the link ended because the peer exceeded the frame rate limit."""
         self.begun = terms.here
-        """A tensor that began to arrive here and may go on on the next link."""
+        """A partly received tensor, whose transfer may resume on the next link."""
         self._loop = asyncio.get_running_loop()
         self.line = Line(limits, Instant(self._loop.time()), answers=terms.alive)
         self._bundles = terms.bundles
@@ -241,7 +234,7 @@ class Link:
         self._first = first
         self._tensors: deque[TensorFrame] = deque()
         self._departing: _Departing | None = None
-        """``_tensors[0]``, once its first chunk was written."""
+        """Send state of the oldest queued tensor, once its first chunk was written."""
         self._numbers = 0
         self._continued = terms.there
         self._partial: Partial | None = None
@@ -250,7 +243,7 @@ class Link:
         self._unwanted = 0
         self._say_alive = False
         self._question = self._answer = 0
-        """For the next sign of life."""
+        """Ping number and ping echo to send with the next keepalive; 0 = none."""
         self._look_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
         self._over = asyncio.Event()
@@ -331,11 +324,11 @@ class Link:
         return min(self.line.piece_bytes, self._pace.up.piece_bytes)
 
     def _passes_whole(self, frame: bytes) -> bool:
-        """Whether little enough waits behind a control frame. Who says nothing of pieces gets all of them whole."""
+        """Whether a control frame is sent unsplit: it is small enough not to block others, or the peer does not support pieces."""
         return not self.line.answers or (self._control_offset == 0 and len(frame) <= self.line.piece_bytes)
 
     def _next_whole(self) -> bytes:
-        """The next control frame. Those behind it come along, as long as all of them together are no larger than one may be."""
+        """Pop the next control frame, bundled with those behind it as long as they fit into one piece."""
         frames = [self._control.popleft()]
         size = len(frames[0])
         while self._bundles and self._control and len(frames) < BUNDLED_MOST:
@@ -348,7 +341,7 @@ class Link:
         )
 
     async def _write_piece(self) -> None:
-        """The next bytes of a control frame for which others do not wait."""
+        """Write the next piece of a large control frame, so that keepalives do not wait for all of it."""
         frame, start = self._control[0], self._control_offset
         data = frame[start : start + self._piece_bytes]
         self._control_offset += len(data)
@@ -360,7 +353,7 @@ class Link:
         await self._put(link_pb2.Frame(piece=piece).SerializeToString(), urgent=False)
 
     async def _write_chunk(self) -> None:
-        """The next chunk of the oldest tensor. The handle is released after the last one."""
+        """Write the next chunk of the oldest tensor. Its handle is released after the last one."""
         tensor = self._departing or self._depart()
         start = tensor.offset
         data = tensor.data[start : start if tensor.unwanted else start + self._piece_bytes]
@@ -382,7 +375,7 @@ class Link:
             self._table.release(self._tensors.popleft().tensor.handle)
 
     def _depart(self) -> _Departing:
-        """Begin with the oldest tensor, or go on with the one that an older link has left unfinished."""
+        """Start sending the oldest tensor, or resume the one that an older link has left unfinished."""
         offset = 0
         if self._continued is not None:
             header, size = self._continued
@@ -423,7 +416,7 @@ class Link:
                 self.end(f"malformed frame: {error}")
 
     def _may_come(self, frames: int) -> bool:
-        """Whether the peer may send so many more frames. If not, the link has ended."""
+        """Charge frames to the peer's rate limit. Returns whether they are allowed; if not, the link has ended."""
         if self._allowance is None or self._allowance.take(self._loop.time(), frames):
             return True
         self.flooded = True
@@ -518,7 +511,7 @@ class Link:
                 f"{frame.tensor.dtype}{list(frame.tensor.shape)} is {expected} bytes (at most "
                 f"{self._limits.object_bytes}), but {chunk.size} are announced"
             )
-        begun, self.begun = self.begun, None  # Only the first tensor of a link may go on.
+        begun, self.begun = self.begun, None  # Only the first tensor of a link may resume.
         partial = Partial(number=chunk.frame, frame=frame, size=expected, offset=chunk.offset)
         if chunk.offset != 0 and (begun is None or begun.frame != frame or begun.offset != chunk.offset):
             raise WireError(f"a tensor goes on at {chunk.offset} that had not come so far")
@@ -570,7 +563,7 @@ class Link:
         self._look_timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._look)
 
     def _look(self) -> None:
-        """Twice a second: does the peer live, and does it know that we do?"""
+        """Run every heartbeat interval: end the link if the peer is silent, and schedule a keepalive or ping if one is due."""
         due, silent = self.line.look(self._now())
         if silent:
             self.fell_silent()

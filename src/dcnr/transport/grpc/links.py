@@ -1,10 +1,9 @@
-"""Opens links, and chooses one if two peers connect to each other: the gRPC implementation of
-:class:`~dcnr.runtime.ports.Links`.
+"""The gRPC implementation of :class:`~dcnr.runtime.ports.Links`: opens and accepts links, and resolves simultaneous opens.
 
-If two peers connect to each other at the same time, the connection from the lower peer id is kept, and the state machines never see
-the other one. The lower peer lets the crossing connection wait for a moment and accepts it if its own one fails. The higher
-peer accepts the lower one's connection and drops its own. A connection that arrives while a link is open is only accepted if
-its sender knows that link, which shows that it has broken. Otherwise it crossed the opening of that link and is refused.
+If two peers connect to each other at the same time, the connection from the lower peer id is kept, and the state machines never see the
+other one. The lower peer lets the crossing connection wait for a moment and accepts it if its own one fails. The higher peer accepts the
+lower one's connection and drops its own. A connection that arrives while a link is open is only accepted if its sender knows that link,
+which shows that it has broken. Otherwise it crossed the opening of that link and is refused.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 METHOD = "/dcnr.v1.PNode/Link"
 _LINES_EVERY = 20
-"""Heartbeats. Lines hardly change."""
+"""Every so many heartbeats, one carries the measured connection speeds, which hardly change."""
 
 
 class Stoppable(Protocol):
@@ -77,7 +76,8 @@ def check_versions(ours: Descriptor, theirs: Descriptor) -> None:
 
 
 class LinkHub:
-    """All links of this process, on one asyncio loop. ``descriptor.addresses`` may be set after the start of the server."""
+    """All links of this process, on one asyncio loop. ``descriptor.addresses`` may be set after the start of the server. ``security``: the
+    credentials of a member of a community; ``None`` = no encryption."""
 
     def __init__(
         self,
@@ -90,7 +90,6 @@ class LinkHub:
         security: Security | None = None,
         pace: Pace | None = None,
     ) -> None:
-        """``security``: of a member of a community; ``None`` = no encryption."""
         self.descriptor = descriptor
         self.limits = limits
         self.security = security
@@ -112,18 +111,18 @@ class LinkHub:
         self._previous: dict[PeerId, str] = {}
         """Nonce of the newest link with each peer."""
         self._begun: dict[PeerId, Partial] = {}
-        """Tensors that had begun to arrive when the newest link with a peer ended."""
+        """The partly received tensor of each peer whose newest link has ended, kept so that its transfer can resume."""
         self._flooders: dict[PeerId, float] = {}
         """Peers that have sent too many frames, with the loop's time until which they get no link."""
         self._tasks = transport.Tasks()
         self._changes = 0
-        """State of the community for which the links were checked."""
+        """Value of ``Community.changes`` for which the membership of linked peers was checked."""
         self._stopped = False
 
     # --- the port ------------------------------------------------------------------------------------------
 
     def send(self, peer: PeerId, message: Message) -> None:
-        """See :class:`~dcnr.runtime.ports.Links`."""
+        """Queue a message on the link to a peer. Without a link it is dropped."""
         link = self._links.get(peer)
         if isinstance(message, Heartbeat) and message.sequence % _LINES_EVERY == 0:
             message = replace(message, lines=self._lines())
@@ -151,10 +150,7 @@ class LinkHub:
             await asyncio.sleep(0)  # There may be thousands, and each takes 0.1 ms.
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """See :class:`~dcnr.runtime.ports.Links`. Has no effect if there is already a link or an attempt.
-
-        A link through a relay is replaced if one of the addresses is a direct one and answers.
-        """
+        """Connect to a peer, unless there is a link or an attempt. A relayed link is replaced if a direct address answers."""
         if peer in self._links:
             relayed = self._links[peer].relayed
             addresses = tuple(a for a in addresses if relayed and parse_relayed(a) is None)
@@ -163,7 +159,7 @@ class LinkHub:
             self._spawn(self._dial(dial, peer, addresses), f"dial {peer}")
 
     def close(self, peer: PeerId, reason: str) -> None:
-        """See :class:`~dcnr.runtime.ports.Links`. Also cancels a current attempt to connect."""
+        """Close the link to a peer, and cancel a current attempt to connect."""
         dial = self._dials.pop(peer, None)
         if dial is not None:
             dial.supersede()
@@ -172,7 +168,7 @@ class LinkHub:
             link.end(reason, tell=False)
 
     async def stop(self) -> None:
-        """See :class:`~dcnr.runtime.ports.Links`. No more events are reported."""
+        """Flush and close all links, then stop the server. No more events are reported."""
         self._stopped = True
         for peer in (*self._dials, *self._links):
             self.close(peer, "this process is stopping")
@@ -311,7 +307,7 @@ class LinkHub:
         link = self._make(remote, hello.nonce, context, _terms(hello, begun), dialled=False, first=first)
         if self.security is not None:
             link.check = partial(self.security.admit, context, "Link")
-        # The last part of a way through a relay begins on this machine.
+        # The last hop of a relayed connection begins on this machine.
         link.relayed = self.tunnels.attached > 0 and transport.is_local(context)
         self._up(link, self._place_of(link, context))
         _, writer = map(self._tasks.own, link.start())
@@ -324,7 +320,7 @@ class LinkHub:
             link.end("the connection was lost", bye=False)
 
     def _place_of(self, link: Link, context: Any) -> str:
-        """The address of a peer that has connected to this one. In a community, what a PNode says of itself has to be true."""
+        """Returns the address of a peer that has connected to this one. In a community, only a confirmed address of a PNode counts."""
         remote = link.remote
         if self.security is None or remote.role == "orchestrator":
             return remote.addresses[0] if remote.addresses else str(context.peer())
@@ -347,10 +343,8 @@ class LinkHub:
         return hello, remote
 
     async def _own_dial(self, peer: PeerId) -> None:
-        """If our own connection to ``peer`` has priority over this one, wait for it for a short time.
-
-        With an address behind a firewall, both would otherwise run into their timeouts.
-        """
+        """Wait briefly for our own connection to ``peer`` if it has priority over the incoming one. With an address behind a firewall, both
+        would otherwise run into their timeouts."""
         dial = self._dials.get(peer)
         if dial is not None and self.descriptor.peer < peer:
             with contextlib.suppress(TimeoutError):
@@ -422,7 +416,7 @@ class LinkHub:
         )
 
     def _allowance(self) -> Allowance | None:
-        """Peers of a network without identities are trusted."""
+        """Returns the frame rate limit of a new link; ``None`` outside a community, where peers are trusted."""
         if self.security is None:
             return None
         now = asyncio.get_running_loop().time()
@@ -451,7 +445,7 @@ class LinkHub:
                 self._events.link_down(link.remote.peer, reason)
 
     def _forget(self, peer: PeerId, begun: Partial) -> None:
-        """Nobody came to send the rest of it."""
+        """Drop a partly received tensor whose sender has not reconnected in time."""
         if self._begun.get(peer) is begun:
             del self._begun[peer]
 

@@ -1,4 +1,4 @@
-"""How far a transfer has come: while it makes progress, it is continued."""
+"""Progress of a transfer, which is retried as long as it advances."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, kw_only=True)
 class Progress:
-    """Shared by all attempts of one transfer."""
+    """The bytes that a transfer has delivered, shared by all its attempts."""
 
     arrived: int = 0
     """Bytes that the receiver has."""
     at: float | None = None
-    """When the last of them arrived, in seconds of the loop; ``None`` = nothing has."""
+    """Loop time at which the last bytes arrived; ``None`` = none have."""
 
     def reached(self, arrived: int) -> None:
-        """The receiver has ``arrived`` bytes. If it has dropped earlier ones, they count again when they arrive again."""
+        """Record that the receiver has ``arrived`` bytes. If it has dropped earlier ones, they count again when they arrive again."""
         if arrived > self.arrived:
             self.at = asyncio.get_running_loop().time()
         self.arrived = arrived
 
     def lost(self) -> None:
-        """The receiver has refused what had arrived, so it was no progress."""
+        """Reset the progress, because the receiver has refused what had arrived."""
         self.arrived, self.at = 0, None

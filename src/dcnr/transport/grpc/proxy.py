@@ -1,4 +1,4 @@
-"""Connections through an HTTP proxy that are like those of gRPC, for what gRPC does not do itself."""
+"""HTTP ``CONNECT`` proxy support that behaves like gRPC's, for the connections that gRPC does not make itself."""
 
 from __future__ import annotations
 
@@ -12,11 +12,8 @@ from dcnr.membership.reachability import parse_relayed
 
 
 def choose(address: str, target: str, http_proxy: str, environment: Mapping[str, str]) -> str:
-    """The proxy for connections to ``address``; '' = none. ``target``: what the route has found for it, which is on this machine if the
-    address leads through a relay.
-
-    ``environment``: its variables spare addresses, networks (``10.0.0.0/8``) and ends of host names. gRPC also reads them, by itself.
-    """
+    """Returns the proxy for ``address``; '' = none. ``target``: the resolved address, which is on this machine for a relayed one. The
+    no-proxy variables of ``environment`` exempt addresses, networks (``10.0.0.0/8``) and host name suffixes; gRPC reads them too."""
     spared = environment.get("no_grpc_proxy", environment.get("no_proxy", ""))
     return "" if parse_relayed(address) or _is_spared(target, spared) else http_proxy
 

@@ -1,4 +1,4 @@
-"""Keeps a process reachable: finds out whether others can connect to it, and otherwise waits for them at relays."""
+"""NAT traversal: tests whether others can connect to this process, and otherwise maps a port or attaches to relays."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from dcnr.transport.grpc.dial_back import ask
 from dcnr.transport.grpc.links import LinkHub
 
 MapPort = Callable[[str, int], Awaitable[PortMapping]]
-"""Asks the router to pass connections on to a port of this machine's address."""
+"""Callback that asks the router to forward a port to this machine's address and port."""
 
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "[::]": "127.0.0.1"}
-"""A server at all addresses is also at these."""
+"""The loopback address at which a server on a wildcard address can be reached."""
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Relay:
-    """A relay that is used or was lost."""
+    """State of this process's attachment to one relay, which is in use or was lost."""
 
     task: asyncio.Task[None] | None = None
     ready: bool = False
@@ -37,10 +37,10 @@ class _Relay:
 
 
 class Reach:
-    """``hub`` must have its server, which listens at ``server``. ``orchestrators`` gives the addresses at which to ask.
+    """Keeps this process reachable and its announced addresses current. The server of ``hub`` must already listen at ``server``.
 
-    ``report`` is called with every new result. ``announce`` is called when ``hub.descriptor`` has new addresses; it may raise
-    :class:`DCNRError`, and is then called again. ``map_port`` ``None``: the router is not asked.
+    ``orchestrators`` gives the addresses at which to ask for a dial-back. ``report`` gets every new result. ``announce`` is called when
+    ``hub.descriptor`` has new addresses, and retried if it raises :class:`DCNRError`. Without ``map_port``, the router is not asked.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Reach:
         self._hub = hub
         self._limits = hub.limits
         self._server = f"{_LOOPBACK.get(host, host)}:{port}"
-        """Where the last part of a way through a relay ends."""
+        """Address of this process's own server, where relayed connections end."""
         self._orchestrators = orchestrators
         self._report = report
         self._announce = announce
@@ -71,23 +71,23 @@ class Reach:
         )
         self._relays: dict[str, _Relay] = {}
         self._names: dict[str, PeerId] = {}
-        """Who has answered at an address."""
+        """Peer id of the orchestrator that has answered at each address."""
         self._lock = asyncio.Lock()
-        """Held during a check."""
+        """Held during a reachability check."""
         self._begun = asyncio.Event()
-        """Set after the first check."""
+        """Set after the first reachability check."""
         self._check_at = 0.0
         """When the next check is due, in seconds of the loop."""
         self._map_at = 0.0
-        """The same for the router."""
+        """When the router is next asked for a port mapping, in seconds of the loop."""
         self._changed = asyncio.Event()
         """Set when a relay can be used or was lost."""
         self._verdict: Verdict | None = None
         self._announced: tuple[frozenset[str], tuple[str, ...]] | None = None
 
     async def ready(self, orchestrator: str) -> None:
-        """Wait for the first result, for which the orchestrator at this address is asked. It must know where others reach this
-        process before it hands out work. Later calls say that it is back."""
+        """Wait for the first reachability check, made with this orchestrator, which must know our addresses before it hands out work. A
+        later call means that the orchestrator is back, and resets the backoff of relays."""
         if self._found.answers:
             # It may be a relay, and other relays may have been away together with it.
             for relay in self._relays.values():
@@ -104,7 +104,7 @@ class Reach:
                 self._begun.set()
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
+        """Repeat the reachability checks and keep the relays attached, until this is canceled."""
         loop = asyncio.get_running_loop()
         try:
             await self._begun.wait()
@@ -178,7 +178,7 @@ class Reach:
     # --- relays --------------------------------------------------------------------------------------------
 
     async def _use_relays(self) -> None:
-        """Wait at as many relays as needed, and leave them when others can connect directly."""
+        """Attach to as many relays as needed, and detach when others can connect directly."""
         loop, found = asyncio.get_running_loop(), self._found
         if not found.needs_relay:
             for relay in self._relays.values():
@@ -204,7 +204,7 @@ class Reach:
         reasons = {address: relay.reason for address, relay in self._relays.items() if relay.task is None}
         names = {address: peer for address, peer in self._names.items() if address not in volunteers}
         self._found = replace(found, relays=ranked, names=names, lost=reasons)
-        if found.refused:  # A better way may open.
+        if found.refused:  # A direct route may become possible.
             self._check_at = min(self._check_at, loop.time() + self._limits.reach_again_s)
 
     def _wait_at(self, address: str) -> None:
@@ -229,13 +229,12 @@ class Reach:
 
     @property
     def _addresses(self) -> tuple[str, ...]:
-        """What to announce. The best ones come first."""
+        """The addresses to announce, the best first."""
         return self._found.addresses[: self._limits.addresses_most]
 
     @property
     def _known_relays(self) -> frozenset[str]:
-        """Those of our relays that orchestrators know. They ignore addresses at others: one that has started again must be told once
-        more when the relay is back there."""
+        """Our relays that the orchestrators know. They ignore addresses at others, so a restarted one is told again when a relay is back."""
         return frozenset(relay for answer in self._found.answers for relay in answer.relays) & set(self._found.relays)
 
     # --- the result ----------------------------------------------------------------------------------------
@@ -259,5 +258,5 @@ class Reach:
 
 
 def _own_addresses() -> frozenset[str]:
-    """All addresses of this machine. Another set means another network."""
+    """Returns all IP addresses of this machine. A change means that it is in another network."""
     return frozenset(place.address for places in psutil.net_if_addrs().values() for place in places)

@@ -1,8 +1,5 @@
-"""Downloads from PNodes: both ends of ``Data.ReadObject``.
-
-The reader answers every piece. So the sender can limit what is in transfer (:mod:`dcnr.transport.grpc.uplink`), and each of many readers
-on a slow line gets a piece before it would take the sender for lost.
-"""
+"""Downloads from PNodes: both ends of ``Data.ReadObject``. The reader acknowledges every piece, so the sender can limit the bytes in flight
+(:mod:`dcnr.transport.grpc.uplink`), and each of many readers on a slow uplink gets a piece before it times out."""
 
 from __future__ import annotations
 
@@ -22,7 +19,7 @@ from dcnr.transport.grpc.uplink import Transit, Uplink
 
 
 class Answers:
-    """What the reader writes: ``request``, and then how many bytes it has."""
+    """The reader's side of a download stream: ``request``, and then acknowledgments with the number of bytes that it has."""
 
     def __init__(self, request: Any) -> None:
         self._request = request
@@ -31,7 +28,7 @@ class Answers:
         self._over = False
 
     def read(self, size: int) -> None:
-        """So many more bytes have arrived."""
+        """Acknowledge that ``size`` more bytes have arrived."""
         if size:
             self._position += size
             self._changed.set()
@@ -80,7 +77,7 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
                 await context.write(services_pb2.DataChunk(data=bytes(piece)))
 
     async def listen() -> None:
-        """Ends with the call at the latest, and is never cancelled."""
+        """Read the acknowledgments. Ends with the call at the latest, and is never canceled."""
         nonlocal arrived
         with contextlib.suppress(asyncio.CancelledError, *BROKEN):
             while arrived < size and (answer := await context.read()) is not transport.EOF:

@@ -1,7 +1,7 @@
-"""The relay: joins a connection to a peer that cannot be dialled with one that this peer opens.
+"""The relay for peers behind NAT: splices an incoming connection with one that the unreachable peer opens.
 
-What passes is usually a TLS connection between the two ends, so the relay can neither read nor change it. Every connection has
-calls of its own, because several of them on one call would wait for each other.
+The payload is usually a TLS connection between the two ends, so the relay can neither read nor change it. Every connection has its own gRPC
+calls, to avoid head-of-line blocking.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 SERVICE = relay_pb2.DESCRIPTOR.services_by_name["Relay"]
 JOINED = relay_pb2.RelayedBytes().SerializeToString()
-"""The first message to both ends."""
+"""The relay's first message to both ends, which says that they are connected."""
 
 logger = logging.getLogger(__name__)
 
@@ -57,15 +57,14 @@ class _Connection:
     accepted: asyncio.Future[Any] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     """The context of the call that accepts it."""
     moved: bool = True
-    """Whether bytes have passed since this was last looked at."""
+    """Whether bytes have passed since the last idle check."""
     over: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Relay:
-    """The service ``Relay`` of a server."""
+    """The gRPC service ``Relay``. Relayed bytes count towards ``pace``, the bandwidth limits of this process."""
 
     def __init__(self, limits: Limits, pace: Pace | None = None) -> None:
-        """``pace``: of this process, which what it relays is part of."""
         self._limits = limits
         self._pace = pace or Pace()
         self._attached: dict[PeerId, _Attached] = {}
@@ -174,7 +173,7 @@ class Relay:
             connection.over.set()
 
     async def _named(self, context: Any) -> str:
-        """What the first message of a call names."""
+        """Returns the target in the first message of a call: a peer id or a connection id."""
         reading = self._tasks.own(asyncio.create_task(context.read()))
         await asyncio.wait({reading}, timeout=self._limits.dial_timeout_s)
         if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:
@@ -183,8 +182,7 @@ class Relay:
         return to
 
     async def _join(self, connection: _Connection, one: Any, other: Any) -> None:
-        """Copy both ways until either end is gone. A connection between living programs is never idle, because both send
-        pings."""
+        """Copy both ways until either end is gone or the connection is idle, which it never is while both ends send pings."""
         try:
             await one.write(JOINED)
             await other.write(JOINED)
@@ -203,7 +201,7 @@ class Relay:
             self._open.discard(connection)
 
     async def _copy(self, connection: _Connection, source: Any, target: Any) -> None:
-        """Runs until the calls have ended: a read must not be cancelled (:func:`~dcnr.transport.grpc.transport.read`)."""
+        """Copy one direction until the calls have ended: a read must not be canceled (:func:`~dcnr.transport.grpc.transport.read`)."""
         try:
             while (data := await source.read()) is not transport.EOF:
                 connection.moved = True  # It may have to wait for longer than an idle connection is kept.

@@ -51,15 +51,15 @@ _SERVING = services_pb2.DESCRIPTOR.services_by_name["Serving"]
 logger = logging.getLogger(__name__)
 
 _EVERY = {"0.0.0.0": (socket.AF_INET,), "[::]": (socket.AF_INET, socket.AF_INET6)}
-"""Hosts that stand for every address of this machine, with the kinds of addresses."""
+"""Wildcard hosts, each with the address families that it covers."""
 _ADDRESSES_INTERVAL_S = 5.0
 """Pause between searches for new addresses of this machine."""
 _ATTEMPTS = 20
-"""So many ports are tried if any free one may be used."""
+"""Number of ports that are tried if any free one may be used."""
 
 
 class Server:
-    """A running server. ``address`` contains the actual port."""
+    """A running gRPC server. ``address`` contains the actual port."""
 
     def __init__(self, server: Any, address: str, relay: Relay | None = None) -> None:
         self.address = address
@@ -68,10 +68,7 @@ class Server:
         self._following: asyncio.Task[None] | None = None
 
     def follow(self, make: Callable[[], Any], listen: str, addresses: list[str], port: int, credentials: Any) -> None:
-        """Also listen on addresses that the machine gets later, for example because its network starts after this process.
-
-        ``addresses``: those where it listens already.
-        """
+        """Also listen on addresses beyond ``addresses`` that the machine gets later, as when its network starts after this process."""
         self._following = asyncio.create_task(self._follow(make, listen, set(addresses), port, credentials))
 
     async def _follow(self, make: Callable[[], Any], listen: str, known: set[str], port: int, credentials: Any) -> None:
@@ -102,10 +99,7 @@ class Server:
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Split ``host:port`` (also ``[::1]:50050``). Raises :class:`UsageError` for an invalid address.
-
-    gRPC itself would accept port 99999 and listen on another one.
-    """
+    """Split ``host:port`` (also ``[::1]:50050``). Raises :class:`UsageError`: gRPC itself would accept port 99999 and use another one."""
     host, colon, port = address.rpartition(":")
     if not colon or not host or not port.isdecimal() or int(port) > 65535:
         raise UsageError(f"invalid address {address!r}: expected host:port with a port from 0 to 65535")
@@ -113,7 +107,7 @@ def parse_address(address: str) -> tuple[str, int]:
 
 
 def _everybody(_context: Any, _call: str) -> None:
-    """Does not ask who calls: everybody may do everything."""
+    """The authorization check that allows every call."""
 
 
 async def serve(
@@ -204,10 +198,8 @@ async def serve(
 
 
 async def _resolve(listen: str, host: str, port: int) -> list[str]:
-    """The addresses of this machine for ``host``. The server binds each of them separately.
-
-    gRPC would also bind all IPv6 addresses for 0.0.0.0, and would accept a name if only one of its addresses is free.
-    """
+    """Resolve ``host`` to addresses of this machine, which the server binds separately. gRPC would also bind all IPv6 addresses for
+    0.0.0.0, and would accept a name if only one of its addresses is free."""
     if host in _EVERY:
         found = _own_addresses(host)
     else:
@@ -223,7 +215,7 @@ async def _resolve(listen: str, host: str, port: int) -> list[str]:
 
 
 def _own_addresses(host: str) -> list[str]:
-    """All addresses of this machine for which ``host`` stands. Those that are only valid on one line are left out."""
+    """Returns the addresses of this machine that the wildcard ``host`` covers, without link-local ones."""
     places = [place for interface in psutil.net_if_addrs().values() for place in interface]
     return [place.address for place in places if place.family in _EVERY[host] and "%" not in place.address]
 
@@ -246,10 +238,8 @@ def _is_free(address: str, port: int) -> bool:
 async def _bound(
     make: Callable[[], Any], listen: str, addresses: list[str], port: int, credentials: Any
 ) -> tuple[Any, int]:
-    """A new server that is bound to all addresses, and its port.
-
-    For port 0 the system chooses one at the first address. If it is in use at another one, this is repeated.
-    """
+    """Returns a new server that is bound to all addresses, and its port. For port 0 the system chooses one at the first address; if it is
+    in use at another one, this is retried."""
     attempts = 1 if port else _ATTEMPTS
     while True:
         server, chosen = make(), port
@@ -466,10 +456,10 @@ def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..
 def _object_methods(
     data: ObjectService, limits: Limits, admit: status.Admit, uplink: Uplink | None = None
 ) -> dict[str, Callable[..., Any]]:
-    """``uplink``: of a PNode; ``None`` for an orchestrator."""
+    """Returns the handlers that upload and download objects. ``uplink``: that of a PNode; ``None`` for an orchestrator."""
 
     def check(context: Any, key: str) -> None:
-        """Objects of sessions have tokens. Who may add datasets may upload their shards."""
+        """Authorize an upload: dataset shards need the right to add datasets. Objects of sessions have tokens instead."""
         if key.startswith("datasets/"):
             admit(context, "CreateDataset")
 
@@ -534,7 +524,7 @@ def _new_pieces(limits: Limits) -> Pieces:
 
 
 def _pieces(content: memoryview, pieces: Pieces) -> Iterator[bytes]:
-    """Cut ``content`` when its pieces are due. At least one piece."""
+    """Split ``content`` into at least one piece, sizing each only when it is about to be sent."""
     loop = asyncio.get_running_loop()
     start = 0
     while start == 0 or start < len(content):

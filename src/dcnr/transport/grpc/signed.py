@@ -1,4 +1,4 @@
-"""Reads an object directly from the store with a signed URL, without keys and without an orchestrator."""
+"""Reads an object directly from the store with a presigned URL, without keys and without an orchestrator."""
 
 from __future__ import annotations
 

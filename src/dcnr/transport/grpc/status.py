@@ -11,12 +11,12 @@ from dcnr import errors
 from dcnr.errors import DCNRError, InvalidNetwork, Refused, Unreachable
 
 Admit = Callable[[Any, str], object]
-"""Raises :class:`~dcnr.errors.Refused` if the caller, given as a gRPC context, may not make the call of this name."""
+"""Authorization check: raises :class:`~dcnr.errors.Refused` if the caller (a gRPC context) may not make the call of this name."""
 
 _KIND = "dcnr-error-kind"
 _REASON = "dcnr-error-reason-bin"
 _REASON_BYTES = 60_000
-"""Largest reason in the metadata: more than the problems of a network file, less than the limit of our clients."""
+"""Largest error text in the metadata: more than the problems of a model file, less than the limit of our clients."""
 _DETAILS_CHARACTERS = 500
 """Largest status message, for clients that do not read the metadata. Both must fit into their default of 8 KiB."""
 
@@ -47,7 +47,7 @@ def error_class(kind: str) -> type[DCNRError]:
 
 
 def make_error(kind: str, reason: str) -> DCNRError:
-    """The error that a peer sent."""
+    """Rebuild the exception that a peer has sent as class name and text."""
     found = error_class(kind)
     if issubclass(found, InvalidNetwork):
         return found(reason.split("\n"))
@@ -68,7 +68,7 @@ async def abort(context: Any, error: DCNRError) -> NoReturn:
 def guarded(
     work: Callable[[Any, Any], Awaitable[Any]], admit: Admit, call: str
 ) -> Callable[[Any, Any], Awaitable[Any]]:
-    """A handler for the call of this name. It ends the call with the errors of ``admit`` and ``work``."""
+    """Wrap ``work`` as the handler of a call: ``admit`` authorizes it first, and errors of both become gRPC statuses."""
 
     async def handler(request: Any, context: Any) -> Any:
         try:
@@ -81,7 +81,7 @@ def guarded(
 
 
 def _last_reason(details: str) -> str:
-    """``Connection refused`` from gRPC's "failed to connect to all addresses; last error: UNKNOWN: ipv4:...: Connection refused"."""
+    """Shorten gRPC's "failed to connect to all addresses; last error: UNKNOWN: ipv4:...: Connection refused" to its last part."""
     return details.rpartition(": ")[2] if details.startswith("failed to connect to all addresses") else details
 
 

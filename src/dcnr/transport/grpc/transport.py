@@ -25,7 +25,7 @@ BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
 _SLACK_BYTES = 1 << 20
 """Bytes of a message in addition to its payload, such as the placement in a ticket."""
 _METADATA_BYTES = 128 << 10
-"""Largest metadata. It contains the reasons of refusals, and a network file may have hundreds of problems."""
+"""Largest gRPC metadata. It contains the reasons of refusals, and a model file may have hundreds of problems."""
 
 
 EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]
@@ -40,10 +40,8 @@ def message_bytes(limits: Limits) -> int:
 def open_channel(
     address: str, limits: Limits, receive_bytes: int, http_proxy: str = "", credentials: Any = None
 ) -> Any:
-    """A channel to ``address`` for messages of up to ``receive_bytes``. It connects with the first call.
-
-    ``http_proxy``: URL of a proxy that supports ``CONNECT``. ``credentials`` for TLS; ``None`` = no encryption.
-    """
+    """Returns a channel to ``address`` for messages of up to ``receive_bytes``, which connects with the first call. ``http_proxy``: URL of
+    a proxy that supports ``CONNECT``. ``credentials``: for TLS; ``None`` = no encryption."""
     options = channel_options(limits, receive_bytes, http_proxy)
     if credentials is None:
         return grpc.aio.insecure_channel(address, options)
@@ -51,7 +49,7 @@ def open_channel(
 
 
 def channel_options(limits: Limits, receive_bytes: int, http_proxy: str = "") -> list[tuple[str, Any]]:
-    """See :func:`open_channel`."""
+    """Returns the gRPC options of a client channel."""
     return [
         # gRPC would use a lower-case variable http_proxy even for 127.0.0.1.
         ("grpc.http_proxy", http_proxy) if http_proxy else ("grpc.enable_http_proxy", 0),
@@ -70,7 +68,7 @@ def channel_options(limits: Limits, receive_bytes: int, http_proxy: str = "") ->
 
 
 async def direct(address: str) -> str:
-    """The route to addresses that gRPC knows itself."""
+    """The default route, which leaves an address for gRPC to resolve."""
     return address
 
 
@@ -78,14 +76,14 @@ class Channels(Protocol):
     """Opens channels to other peers."""
 
     route: Callable[[str], Awaitable[str]]
-    """Finds what gRPC can connect to for an address. Raises a :class:`DCNRError` if there is no way."""
+    """Maps a peer's address to a target that gRPC can dial. Raises a :class:`DCNRError` if there is no route."""
 
     async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Any:
-        """Raises a :class:`DCNRError` if the peer there can be recognised and is the wrong one. ``to_orchestrator``: a PNode is."""
+        """Open a channel. Raises a :class:`DCNRError` if the peer is authenticated and wrong, as a PNode is with ``to_orchestrator``."""
         ...
 
     def forget(self, address: str) -> None:
-        """The address did not answer, or with another certificate than before."""
+        """Drop what is cached about an address, because it did not answer, or showed another certificate."""
         ...
 
 
@@ -111,7 +109,7 @@ def is_other_certificate(error: DCNRError) -> bool:
 
 
 async def refuses(addresses: tuple[str, ...], hostname: str, timeout_s: float = LIMITS.dial_timeout_s) -> bool:
-    """See :class:`~dcnr.runtime.ports.RefusalProbe`. An address that makes no sense refuses nothing."""
+    """Whether ``hostname`` is this machine and all ``addresses`` refuse connections. A malformed address does not count as refusing."""
     if hostname not in (socket.gethostname(), alias()):
         return False
     for address in addresses:
@@ -135,7 +133,7 @@ def caller_address(context: Any) -> ipaddress.IPv4Address | ipaddress.IPv6Addres
         found = ipaddress.ip_address(host.strip("[]"))
     except ValueError:
         return None
-    # A socket for both versions shows callers with IPv4 addresses so.
+    # A dual-stack socket shows IPv4 callers as IPv4-mapped addresses.
     return getattr(found, "ipv4_mapped", None) or found
 
 
@@ -172,10 +170,7 @@ def _keepalive(limits: Limits) -> list[tuple[str, int]]:
 
 
 def cancelled_from_outside() -> bool:
-    """Whether a ``CancelledError`` cancels the current task.
-
-    grpc.aio raises the same class when a task reads or writes a call that was cancelled with ``call.cancel()``.
-    """
+    """Whether a ``CancelledError`` cancels the current task. grpc.aio also raises it for a read or write after ``call.cancel()``."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
 
@@ -198,10 +193,10 @@ class Tasks(set[asyncio.Task[Any]]):
 
 
 async def read(call: Any) -> Any:
-    """A ``call.read()`` that can be cancelled safely. Cancelling a task inside the read itself leaks the incoming message.
+    """A ``call.read()`` that can be canceled safely. Canceling a task inside the read itself leaks the incoming message.
 
-    The read continues in its own task until the call has ended, which this function ensures. ``call`` may be a client's
-    call or a server's context (which has no ``cancel`` and is only cancelled when its call is over).
+    The read continues in its own task until the call has ended, which this function ensures. ``call`` may be a client's call or a server's
+    context (which has no ``cancel`` and is only canceled when its call is over).
     """
     task = asyncio.ensure_future(call.read())
     try:

@@ -1,8 +1,5 @@
-"""The two ends of connections through relays (:mod:`dcnr.transport.grpc.relay`).
-
-gRPC connects to addresses only. So a peer behind a relay gets a local socket here, and what is written there passes through the
-relay. The peer itself passes the connection on to its own server.
-"""
+"""Both ends of tunnels through relays (:mod:`dcnr.transport.grpc.relay`). gRPC only dials addresses, so a peer behind a relay gets a local
+socket here whose bytes pass through the relay. The peer forwards them to its own server."""
 
 from __future__ import annotations
 
@@ -32,8 +29,7 @@ from dcnr.transport.grpc.relay import SERVICE
 from dcnr.transport.grpc.transport import BROKEN
 
 _PLAIN = re.compile(r"[\w./-]{1,80}", re.ASCII)
-"""Folders for sockets whose path gRPC and the system take. gRPC gives other characters a meaning, such as # and commas, and the path of
-a socket may have some 100 bytes."""
+"""Folder paths that are safe for Unix sockets: gRPC gives a meaning to characters such as # and commas, and the limit is some 100 bytes."""
 
 logger = logging.getLogger(__name__)
 
@@ -64,17 +60,16 @@ class _Socket:
 
 
 class Tunnels:
-    """All relayed connections of a process."""
+    """All relayed connections of a process. It installs itself as the route of ``channels``."""
 
     def __init__(self, channels: transport.Channels, limits: Limits) -> None:
-        """Becomes the route of ``channels``."""
         channels.route = self.target
         self._channels = channels
         self._limits = limits
         self.folder: Path | None = None
-        """For local sockets. ``None``: a temporary one, which stays behind if the process is killed."""
+        """Folder for the local Unix sockets. ``None``: a temporary one, which stays behind if the process is killed."""
         self._place = ""
-        """The same folder, as it is written in the addresses of sockets; empty before the first one."""
+        """Path of the socket folder as it is written in addresses; empty before the first socket."""
         self._opened: int | None = None
         self._made = 0
         self._sockets: dict[str, _Socket] = {}
@@ -86,9 +81,9 @@ class Tunnels:
         self.orchestrator: Callable[[PeerId], str] = _unknown
         """Finds the address of an orchestrator. Raises :class:`Unreachable`."""
         self._silent: dict[str, float] = {}
-        """Addresses in the local network and relays that did not answer, and until when they are not tried."""
+        """LAN addresses and relays that did not answer, with the loop time until which they are not tried."""
         self._doubtful: dict[str, float] = {}
-        """Relays through which a peer fell silent, and until when other ways are tried first."""
+        """Relays through which a peer fell silent, with the loop time until which other routes are tried first."""
 
     async def close(self) -> None:
         for address in list(self._sockets):
@@ -105,10 +100,8 @@ class Tunnels:
     # --- the end that connects -----------------------------------------------------------------------------
 
     async def target(self, address: str) -> str:
-        """What gRPC can connect to for an address: the same one, or a local socket for a peer behind a relay.
-
-        Such a peer is connected at once, so that the relay's reason is known if that fails. Raises :class:`DCNRError`.
-        """
+        """Returns the target that gRPC dials for an address: the same one, or a local socket for a peer behind a relay. Such a peer is
+        connected at once, so that the relay's reason is known if that fails. Raises :class:`DCNRError`."""
         near = parse_near(address)
         if near is not None:
             return await self._near(*near)
@@ -130,18 +123,18 @@ class Tunnels:
         return near is not None and (near[0] not in self.networks or not is_private(near[1]))
 
     def doubt(self, relay: str) -> None:
-        """A peer fell silent on a connection through this relay: one of them hangs."""
+        """Deprioritize a relay through which a peer fell silent: one of the two hangs."""
         now = asyncio.get_running_loop().time()
         self._doubtful = {other: until for other, until in self._doubtful.items() if until > now}
         self._doubtful[relay] = now + self._limits.relay_silence_s
 
     def is_doubtful(self, address: str) -> bool:
-        """Whether an address leads through such a relay."""
+        """Whether an address leads through a relay on which a peer has recently fallen silent."""
         relayed = parse_relayed(address)
         return relayed is not None and self._doubtful.get(relayed[0], 0.0) > asyncio.get_running_loop().time()
 
     async def _near(self, network: str, address: str) -> str:
-        """An address in the local network, if this process is in it and the address answers."""
+        """Returns a LAN address if this process is in that LAN and the address answers. Raises :class:`Unreachable` otherwise."""
         host, _, port = address.rpartition(":")
         if self.is_elsewhere(near_address(network, address)):
             raise Unreachable(f"{address} is in another local network")
@@ -163,7 +156,7 @@ class Tunnels:
 
     async def _listen(self, address: str) -> _Socket:
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            # Of a coroutine, asyncio would report the cancellation as an error.
+            # If this callback were a coroutine, asyncio would report its cancellation as an error.
             self._tasks.own(asyncio.create_task(self._connected(address, reader, writer)))
 
         size = self._limits.relay_piece_bytes
@@ -188,7 +181,7 @@ class Tunnels:
         return self._place
 
     async def _connected(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """gRPC has connected to the socket of ``address``: for the first time, or again after the connection was lost."""
+        """Tunnel a connection that gRPC has made to the local socket of ``address``: the first one, or a reconnect."""
         found = self._sockets[address]
         found.open += 1
         try:
@@ -204,7 +197,7 @@ class Tunnels:
             found.used_at = asyncio.get_running_loop().time()
 
     async def _unused(self, found: _Socket) -> _Stream | None:
-        """The connection that was opened a moment ago. The relay may have ended older ones, which nobody has used."""
+        """Take the relayed connection that was opened a moment ago, if any. Older unused ones are closed: the relay may have ended them."""
         now = asyncio.get_running_loop().time()
         while found.ready:
             stream = found.ready.popleft()
@@ -229,11 +222,8 @@ class Tunnels:
     # --- the end that is connected to ----------------------------------------------------------------------
 
     async def attach(self, relay: str, peer: PeerId, server: str, ready: Callable[[], None]) -> None:
-        """Accept connections to ``peer`` through a relay, and pass them on to ``server`` (``host:port``).
-
-        Calls ``ready`` when others can connect. Returns when the relay has ended this, and raises :class:`DCNRError` if it
-        refuses or is lost.
-        """
+        """Accept connections to ``peer`` through a relay, and forward them to ``server`` (``host:port``). Calls ``ready`` when others can
+        connect. Returns when the relay has ended this, and raises :class:`DCNRError` if it refuses or is lost."""
         channel = await self._open_channel(relay)
         call = channel.unary_stream(f"/{SERVICE.full_name}/Attach")(
             relay_pb2.AttachToRelay(peer=peer).SerializeToString()
@@ -284,7 +274,7 @@ class Tunnels:
         return await self._channels.open_channel(relay, transport.message_bytes(self._limits))
 
     async def _stream(self, method: str, relay: str, to: str) -> _Stream:
-        """A connection through a relay, when both ends are there. Raises :class:`DCNRError`."""
+        """Open a connection through a relay, and wait until the other end has joined. Raises :class:`DCNRError`."""
         if ":" not in relay:
             relay = self.orchestrator(PeerId(relay))
         if self._is_silent(relay):

@@ -1,8 +1,7 @@
-"""Limits the bytes of objects that are in transfer: on each connection, and on all connections to PNodes together.
+"""Flow control for object transfers: limits the bytes in flight on each connection, and on all connections to PNodes together.
 
-All connections of a machine leave it by one line. If each of them filled that line, heartbeats would wait behind the sum. So the
-connections take turns, and have as much in transfer together as one link may have (:mod:`dcnr.membership.connection`). The limit of each
-connection keeps a slow receiver from using it all.
+All connections of a machine share one uplink. If each of them filled it, heartbeats would wait behind the sum. So they take turns within
+one shared window (:mod:`dcnr.membership.connection`). The window of each connection keeps a slow receiver from using it all.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ def _now() -> Instant:
 
 
 class Uplink:
-    """The line by which this process sends objects to PNodes."""
+    """The send window that all object transfers from this process to PNodes share."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.line = Line(limits, Instant(0.0), answers=True)
         self._before = self.line
-        """The last one that was saturated."""
+        """The estimate from before the last idle pause, or an earlier one that saturated the uplink."""
         self._held: Counter[Transit] = Counter()
-        """Bytes in transfer."""
+        """Bytes in flight, by connection."""
         self._arrived = 0
         self._used_at = Instant(0.0)
         self._turn = asyncio.Lock()
@@ -36,17 +35,17 @@ class Uplink:
 
     @property
     def measured(self) -> Line:
-        """What says most about the speed."""
+        """The best estimate of the uplink's speed: the current one, unless only the previous one saturated the uplink."""
         return self._before if self._before.saturated and not self.line.saturated else self.line
 
     def wake(self) -> None:
-        """Called before a transfer chooses the size of a piece. After a pause the speed is measured anew: the receivers may be others."""
+        """Restart the measurement after an idle pause, because the receivers may be others. Call it before sizing a piece."""
         if not self._held and _now() - self._used_at > self._limits.uplink_pause_s:
             self._before, self._arrived, self._used_at = self.measured, 0, _now()
             self.line = Line(self._limits, _now(), answers=True)
 
     async def begin(self, transit: Transit, size: int, *, last: bool) -> None:
-        """See :meth:`Transit.begin`."""
+        """Wait until the shared window has room, and count ``size`` bytes of a connection as in flight."""
         async with self._turn:
             while not self.line.has_room():
                 self._changed.clear()
@@ -60,7 +59,7 @@ class Uplink:
             self.line.sent(_now(), size, ask=not last)
 
     def ended(self, transit: Transit, size: int, *, arrived: bool) -> None:
-        """So many bytes are not in transfer any more."""
+        """Record that ``size`` bytes of a connection are no longer in flight: they have arrived or are lost."""
         size = min(size, self._held[transit])
         if size <= 0:
             return
@@ -77,10 +76,9 @@ class Uplink:
 
 
 class Transit:
-    """Limits what the transfers on one connection have in transfer together, and remembers its speed for the next ones."""
+    """The send window of all transfers on one connection, whose speed it remembers. ``uplink``: the window shared with other connections."""
 
     def __init__(self, limits: Limits, uplink: Uplink | None = None) -> None:
-        """``uplink``: what it shares with other connections."""
         self._line = Line(limits, _now(), answers=True)
         self._most_bytes = limits.object_chunk_bytes
         self._uplink = uplink
@@ -89,15 +87,15 @@ class Transit:
         self._changed = asyncio.Event()
 
     def piece_bytes(self) -> int:
-        """Size of the next piece."""
+        """Returns the size for the next piece of an object."""
         if self._uplink is None:
             return min(self._line.piece_bytes, self._most_bytes)
         self._uplink.wake()
         return min(self._line.piece_bytes, self._uplink.line.piece_bytes, self._most_bytes)
 
     async def begin(self, size: int, *, last: bool) -> None:
-        """Wait until another piece, of ``size`` bytes, may be sent. Its arrival must be answered, unless it is the ``last`` one of an
-        upload: the receiver then says that the object is stored."""
+        """Wait until a piece of ``size`` bytes may be sent. It must be acknowledged, unless it is the ``last`` one of an upload: the
+        receiver then reports that the object is stored."""
         async with self._turn:
             while not self._line.has_room():
                 self._changed.clear()
@@ -107,13 +105,13 @@ class Transit:
             self._line.sent(_now(), size, ask=not last)
 
     def arrived(self, size: int) -> None:
-        """So many more bytes have arrived."""
+        """Record that ``size`` more bytes were acknowledged."""
         self._arrived += size
         self._line.arrived(_now(), self._arrived)
         self._ended(size, arrived=True)
 
     def lost(self, size: int) -> None:
-        """The arrival of so many bytes will never be answered."""
+        """Record that ``size`` bytes will never be acknowledged."""
         self._line.lost(size)
         self._ended(size, arrived=False)
 

@@ -1,8 +1,7 @@
-"""Uploads that continue after a broken connection: both ends of ``Data.SendObject``.
+"""Resumable uploads: both ends of ``Data.SendObject``.
 
-The receiver keeps the partial object until another call sends the rest. It reports its progress twice a second, so that
-the sender notices a silent receiver, and can limit the amount of data in transfer to what the line carries
-(:mod:`dcnr.transport.grpc.uplink`).
+The receiver keeps the partial object until another call sends the rest. It reports its progress twice a second, so that the sender notices
+a silent receiver, and can limit the bytes in flight (:mod:`dcnr.transport.grpc.uplink`).
 """
 
 from __future__ import annotations
@@ -41,20 +40,18 @@ class Upload:
     progress: Progress = field(default_factory=Progress)
     name: str = field(default_factory=lambda: secrets.token_hex(16))
     all_sent: bool = False
-    """The receiver may have stored it."""
+    """Whether the last byte was sent, so that the receiver may have stored the object."""
 
 
 async def read(data: Content, start: int, size: int) -> bytes:
-    """A part of an object. Files are read in a thread."""
+    """Read a byte range of an object. Files are read in a thread."""
     part = slice(start, start + size)
     return data[part] if isinstance(data, bytes) else await asyncio.to_thread(data.__getitem__, part)
 
 
 async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: Watch, transit: Transit) -> None:
-    """Send the bytes that the receiver does not have yet, and end ``call``. ``watch`` and ``transit`` are those of its connection.
-
-    Raises the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object.
-    """
+    """Send the bytes that the receiver does not have yet, and end ``call``. ``watch`` and ``transit`` are those of its connection. Raises
+    the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
     loop = asyncio.get_running_loop()
     line = Line(limits, Instant(loop.time()), answers=True)
     begun = asyncio.Event()
@@ -134,28 +131,28 @@ async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: W
 
 
 class _Arriving:
-    """An object that one or several calls bring."""
+    """An upload that is being received, over one or several calls."""
 
     def __init__(self, data: ObjectService, first: Any) -> None:
         self.key, self.token, self.size = first.key, first.token, first.size
         self.read_bytes = 0
         self.changed = asyncio.Event()
-        """An answer is due."""
+        """Set when a progress report is due."""
         self.call: Any = None
         self.forgetting: asyncio.TimerHandle | None = None
-        """Runs while no call continues the upload."""
+        """Timer that drops the upload; it runs while no call continues it."""
         self._came = asyncio.Event()
         self.wanted = asyncio.Event()
-        """The bytes are read from here on, or the outcome is known: the object may already exist."""
+        """Set when the store starts reading the bytes, or the outcome is known: the object may already exist."""
         self.idle = asyncio.Event()
-        """No call is being read."""
+        """Set while no call is being read."""
         self.idle.set()
         self.work = asyncio.create_task(self._store(data), name=f"take {self.key}")
         self.work.add_done_callback(self._ended)
 
     @property
     def interrupted(self) -> bool:
-        """Whether it waits for another call."""
+        """Whether the upload is incomplete and waits for another call."""
         return self.call is None and self.read_bytes < self.size and not self.work.done()
 
     def _ended(self, work: asyncio.Task[None]) -> None:
@@ -165,7 +162,7 @@ class _Arriving:
         self.changed.set()
 
     async def go_on(self, call: Any) -> None:
-        """Continue with ``call``. An older call whose connection broke unnoticed is ended first."""
+        """Resume the upload with ``call``. An older call whose connection broke unnoticed is ended first."""
         self.call = call
         if self.forgetting is not None:
             self.forgetting.cancel()
@@ -175,7 +172,7 @@ class _Arriving:
             self._came.set()
 
     def leave(self, call: Any) -> None:
-        """``call`` has ended."""
+        """Detach ``call``, which has ended, from the upload."""
         if self.call is call:
             self.call = None
 
@@ -223,7 +220,7 @@ class _Arriving:
 
 
 class Receiver:
-    """The uploads of one server."""
+    """Receives the resumable uploads of one server."""
 
     def __init__(
         self,
@@ -233,8 +230,8 @@ class Receiver:
         *,
         patient: bool = False,
     ) -> None:
-        """``check`` raises an error if the caller, given as a gRPC context, may not upload the object with this key. ``patient``: keep parts
-        of objects for longer than their senders try, which may be asked to send them again."""
+        """Starts with no uploads. ``check`` raises an error if the caller (a gRPC context) may not upload the object with this key.
+        ``patient``: keep partial objects beyond their senders' own retries, because they may be asked to send them again."""
         self._patient = patient
         self._data = data
         self._check = check
@@ -277,7 +274,7 @@ class Receiver:
                 self._forget_later(first.upload, arriving)
 
     async def _waited_for(self, event: asyncio.Event) -> bool:
-        """Whether ``event`` comes before the sender needs a sign of life."""
+        """Wait for ``event`` until the sender needs a keepalive. Returns whether it is set."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._limits.heartbeat_interval_s):
                 await event.wait()

@@ -1,9 +1,8 @@
-"""Ends calls to a server that does not answer any more.
+"""Cancels the calls to a server that does not answer any more.
 
-A process that hangs keeps its connections open, and transport pings wait behind other data. So while calls run on a
-connection, the client sends health checks on it, and gives it up after the same silence as a link
-(:mod:`dcnr.membership.liveness`). Everything that arrives on the connection is a sign of life for all of its calls,
-because on a slow line their messages wait for each other.
+A process that hangs keeps its connections open, and transport pings wait behind other data. So while calls run on a connection, the client
+sends health checks on it, and gives it up after the same silence as a link (:mod:`dcnr.membership.liveness`). Any message counts as a
+keepalive for all calls of the connection, because on a slow one their messages wait for each other.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _NO_ANSWER = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, gr
 
 
 class Watch:
-    """Watches one connection. ``silent`` is the reason for which it was given up, and empty before."""
+    """Liveness monitor of one connection. ``silent`` is the reason for which it was given up, and empty before."""
 
     def __init__(self, channel: Any, limits: Limits) -> None:
         self.silent = ""
@@ -56,8 +55,7 @@ class Watch:
 
     @contextmanager
     def hears_for(self, upload: Line) -> Iterator[None]:
-        """Let ``upload`` hear messages of other calls. It is watched by its sender, who expects more than answers to health
-        checks."""
+        """Count messages of other calls as keepalives for ``upload``, whose sender monitors it and expects more than health checks."""
         self._uploads.append(upload)
         try:
             yield
@@ -65,7 +63,7 @@ class Watch:
             self._uploads.remove(upload)
 
     def heard(self) -> None:
-        """A message of any call has arrived."""
+        """Record that a message of any call has arrived."""
         for line in (self._line, *self._uploads):
             line.heard(self._now())
 
