@@ -1,4 +1,4 @@
-"""The PNodes that compute steps of others again, for one audit each at a time."""
+"""The pool of auditors: chooses the PNodes that recompute the steps of others, each for one audit at a time."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import AuditorOutcome
 
 LATE_MOST = 2
-"""So many audits that took too long are no accident: of different PNodes by one auditor, or of one PNode by different auditors."""
+"""Number of timed-out audits that is no accident: of different PNodes by one auditor, or of one PNode by different auditors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """Which auditor an audit needs."""
+    """The requirements for the next auditor of an audit."""
 
     session: SessionId
     numeric_class: str
-    """Of the audited PNode."""
+    """Numeric class of the audited PNode."""
     draw: Draw
     not_these: Sequence[PeerId]
-    """The audited PNode, and others that have computed the same. Nobody of their operators is asked either."""
+    """PNodes to exclude, with all of their operators: first the audited one, then others that have computed the same."""
     trusted: bool
-    """Prefer PNodes that an operator certifies, because two newcomers may belong to the same person."""
+    """Whether to prefer trusted PNodes, because two newcomers may belong to the same person."""
     decides: bool = False
-    """Others have disagreed, and only such a PNode can decide. So wait for it, although others are free."""
+    """Whether to wait for a trusted PNode even if others are free, because only a trusted one can break a tie."""
     across: bool = False
-    """It is to be of another numeric class."""
+    """Whether the auditor must be of another numeric class than the audited PNode."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -67,16 +67,16 @@ class Auditors:
         """Auditors that took too long, each with the audited PNode, and until when that counts."""
 
     def rate(self, peer: PeerId) -> float:
-        """With which probability an interval of a PNode is audited."""
+        """The probability with which an interval of a PNode is audited."""
         return self._ledger.rate(peer, self.is_trusted(peer))
 
     def suspect(self, *peers: PeerId) -> None:
-        """Audit them more often."""
+        """Raises the audit rate of these PNodes."""
         for peer in peers:
             self._ledger.suspect(peer)
 
     def settle(self, works: Iterable[SettledWork]) -> None:
-        """Remember what PNodes have done, and what audits of it have found."""
+        """Records settled work and its audit results in the ledger."""
         self._ledger.settle(works)
 
     @property
@@ -85,7 +85,7 @@ class Auditors:
         return self._stored
 
     def is_proven(self, peer: PeerId) -> bool:
-        """Whether its results count without a check: it is trusted, or has passed enough audits."""
+        """Whether a PNode's results count without a check: it is trusted, or has passed enough audits."""
         return self.is_trusted(peer) or self._ledger.is_proven(peer)
 
     def took_part(self, session: SessionId) -> set[PeerId]:
@@ -96,14 +96,14 @@ class Auditors:
         return peer in self._effects.nodes and self._effects.nodes[peer].operator != ""
 
     def may_blame(self, peer: PeerId, auditors: Iterable[PeerId]) -> bool:
-        """Whether a PNode has to answer for what these auditors report. Strangers alone, however many, take nothing from a trusted one."""
+        """Whether these auditors' reports may count against a PNode. Untrusted PNodes alone, however many, cannot accuse a trusted one."""
         return not self.is_trusted(peer) or any(map(self.is_trusted, auditors))
 
     async def ask(
         self, audit: Audit, wanted: Wanted, opens: Opens, doubted: int, is_pointless: Callable[[], bool]
     ) -> bool:
-        """Let one more auditor compute the audited part. ``False`` = nobody is suitable, all who are have computed other audits for too
-        long, or ``is_pointless``. ``doubted``: see :class:`~dcnr.orchestrator.audit.pipeline.recomputing.Recomputation`."""
+        """Has one more auditor recompute the audited stage. ``False`` = nobody is suitable, all suitable ones stayed busy for too long, or
+        ``is_pointless``. ``doubted``: the step on which others disagree, whose inputs are stored as evidence; 0 = none."""
         interval, asked_at = audit.interval, self._effects.awake
         auditor = await self.find(wanted, self._effects.limits.auditor_patience_s - interval.waited_s)
         interval.waited_s += self._effects.awake - asked_at
@@ -125,17 +125,17 @@ class Auditors:
         return Asked(ask)
 
     def has(self, wanted: Wanted) -> bool:
-        """Whether somebody could compute an audit, busy or not."""
+        """Whether any PNode, busy or not, meets the requirements for an auditor."""
         return bool(self._suitable(wanted))
 
     def _answer_searches(self) -> None:
-        """Answer those that need not wait any longer, the oldest first."""
+        """Ends the searches for an auditor that need not wait any longer, oldest first."""
         for search in list(self._searches):
             if search in self._searches:  # Otherwise the answer to another one has led to an answer to this one.
                 self._answer(search)
 
     def _answer(self, search: _Search) -> bool:
-        """``False`` = it has to wait."""
+        """Ends a search with the best free auditor, or with none; ``False`` = it has to keep waiting."""
         suitable, wanted = self._suitable(search.wanted), search.wanted
         busy = {running.auditor for running in self._running.values()}
         free = [peer for peer in suitable if peer not in busy]
@@ -164,30 +164,30 @@ class Auditors:
         ]
 
     def _order(self, wanted: Wanted, peer: PeerId) -> tuple[bool, bool, float]:
-        """The smallest is the auditor, whom nobody could choose. One without VNodes has nothing else to do."""
+        """Sort key for choosing an auditor: trusted first if required, then idle ones, then by the draw, which nobody can influence."""
         distrusted = wanted.trusted and not self.is_trusted(peer)
         return distrusted, bool(self._effects.nodes[peer].reserved), wanted.draw.share(peer, "auditor")
 
     def hands_over_slowly(self, peer: PeerId) -> bool:
-        """Whether several auditors took too long lately to get what a PNode had received. They are not asked about it again for some
-        time, so it could avoid audits in this way."""
+        """Whether several auditors recently timed out fetching a PNode's inputs. They are not asked about it again for some time, so it
+        could avoid audits in this way."""
         slow = [auditor for auditor, audited in self._lately() if audited == peer]
         return len(slow) >= LATE_MOST and self.may_blame(peer, slow)
 
     def _lately(self) -> list[tuple[PeerId, PeerId]]:
-        """Auditors that took too long, each with the audited PNode."""
+        """The (auditor, audited PNode) pairs of the audits that have recently timed out."""
         now = self._effects.now
         self._late = {pair: until for pair, until in self._late.items() if until > now}
         return list(self._late)
 
     def _is_slow(self, auditor: PeerId, audited: PeerId) -> bool:
-        """Whether an audit took too long lately. Either the auditor is slow or the audited PNode, which hands over its tensors. So it is
-        only not asked about others if it was too slow for two."""
+        """Whether to avoid an auditor for a PNode after recent timeouts. The audited PNode, which serves the tensors, may be the slow one,
+        so the auditor is avoided for other PNodes only after timeouts with two."""
         others = {other for late, other in self._lately() if late == auditor}
         return audited in others or len(others) >= LATE_MOST
 
     def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[AuditorOutcome]:
-        """See :class:`~dcnr.orchestrator.audit.pipeline.recomputing.Recomputation`."""
+        """Starts one auditor's recomputation; the result is its outcome. ``doubted``: as in :meth:`ask`."""
 
         def begin(then: Callable[[AuditorOutcome], None]) -> None:
             def over(outcome: AuditorOutcome) -> None:
@@ -211,7 +211,7 @@ class Auditors:
             running.report(message)
 
     def stop(self, session: SessionId) -> None:
-        """The session has ended, or another orchestrator owns it."""
+        """Cancels the recomputations and searches of a session that has ended, or that another orchestrator owns."""
         for running in [running for running in self._running.values() if running.session == session]:
             running.lost("the session has ended")
         for search in [search for search in self._searches if search.wanted.session == session]:
@@ -219,7 +219,7 @@ class Auditors:
             search.then(None)
 
     def link_up(self, peer: PeerId) -> None:
-        """Messages may have been lost with an older link. Other PNodes can begin again, and nobody is blamed."""
+        """Gives up a reconnected auditor's recomputations, whose messages may be lost. Others can start over, and nobody is blamed."""
         for running in [running for running in self._running.values() if running.auditor == peer]:
             running.lost("the link to the auditor broke")
 

@@ -1,4 +1,4 @@
-"""What the parts of a session's audits share."""
+"""The dependencies that the parts of a session's audits share."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from dcnr.session.record import Record
 
 
 class Audited(Protocol):
-    """The interface of the session."""
+    """The interface through which audits act on their session."""
 
     @property
     def record(self) -> Record:
-        """As it was created."""
+        """The session's record as it was created, without later extensions."""
 
     @property
     def steps(self) -> StepMachine | None: ...
@@ -34,53 +34,53 @@ class Audited(Protocol):
     def running(self) -> bool: ...
 
     def wrong(self, found: Wrong) -> None:
-        """Compute the steps again, from a state that the wrong result has not influenced."""
+        """Rolls the session back to a state that the wrong result has not influenced."""
 
     def keeps(self, step: int) -> bool:
         """Whether the session may have to return to the commit of this step, because of wrong or unchecked results since."""
 
     def rollback_targets(self) -> list[RestorePoint]:
-        """Restore points that PNodes must keep: the newest mark, and those to which corrections in progress return."""
+        """Restore points that PNodes must keep: the newest peer snapshot, and the targets of corrections in progress."""
 
     def use_again_later(self) -> None:
-        """The session continues without a PNode for some time only."""
+        """Makes the exclusion of a PNode from the session temporary."""
 
     def settled(self) -> None:
-        """An interval is settled, so the session may finish."""
+        """Called when an interval is settled, so the session may finish."""
 
     def advance(self) -> None:
-        """A twin has finished a microbatch, so more may be opened."""
+        """Called when a twin has finished a microbatch, so more may be opened."""
 
     def confirmed(self) -> None:
-        """A host and its twin agree about a step, so it may be done."""
+        """Called when a host and its twin agree about a step, so it may be done."""
 
     def replaced(self, peer: PeerId) -> None:
-        """The session continues without a host or a twin. States that it was asked to keep will not be complete."""
+        """Called when a host or a twin is dropped. Snapshots that it was asked to take will not be complete."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """See the module's docstring."""
+    """The session-wide objects that every part of a session's audits needs."""
 
     effects: Effects
     auditors: Auditors
     log: SessionLog
     id: SessionId
     written: Network
-    """The network as in the file."""
+    """The model as written, before rewrites."""
     network: Network
-    """As it is trained."""
+    """The model as it is trained, after rewrites."""
     record: Callable[[], Record]
-    """With later extensions."""
+    """Returns the session's record, with later extensions."""
     opens: Opens
     peer_snapshots: PeerSnapshots
     session: Audited
 
     @property
     def wanted(self) -> bool:
-        """Whether hosts are to give receipts."""
+        """Whether hosts must sign receipts: only in pipeline-parallel training in a community."""
         return self.effects.community is not None and not self.log.state.data_parallel
 
     def segments(self, state: SessionState) -> tuple[Segment, ...]:
-        """Those into which a placement divides the network."""
+        """The segments into which the placement of ``state`` divides the model."""
         return self.network.segments({v: str(peer) for v, peer in state.spots().items()})

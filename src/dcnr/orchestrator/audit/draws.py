@@ -1,4 +1,4 @@
-"""The draws of this orchestrator. All orchestrators of a community draw for every interval, so one honest one is enough::
+"""Commit-reveal draws that pick who is audited. All orchestrators draw for every interval, so one honest one is enough::
 
     community/intervals/<id>/receipts.json       the receipts of an interval, until it is settled
     community/intervals/<id>/<orchestrator>      a draw for it
@@ -31,20 +31,20 @@ _RECEIPTS = "receipts.json"
 
 
 class Draws:
-    """See the module's docstring. ``others``: whether other orchestrators are alive."""
+    """Makes this orchestrator's draws, and collects the others' for its own intervals. ``others``: whether others are alive."""
 
     def __init__(self, effects: Effects, others: Callable[[], bool]) -> None:
         self._effects = effects
         self._others = others
         self._secret = ""
-        """The one to which this orchestrator has committed; empty = it has not begun."""
+        """The secret to which this orchestrator has committed; empty = it has not begun."""
         self._count = 0
         self._waiting: deque[tuple[Sha256, Callable[[Draw], None]]] = deque()
         self._drawing = False
         self._own: dict[Sha256, str] = {}
-        """Intervals of this orchestrator's sessions that are not settled, with the names of their draws."""
+        """Unsettled intervals of this orchestrator's sessions, with the store keys of their draws."""
         self._drawn: set[Sha256] = set()
-        """Those of others for which it has drawn."""
+        """Intervals of other orchestrators for which this one has drawn."""
 
     def begin(self) -> None:
         """Commit to a secret, and look for the intervals of other orchestrators from here on."""
@@ -63,7 +63,7 @@ class Draws:
         return (own, *await self._drawn_by_others(id))
 
     def over(self, receipts: IntervalReceipts, answers: Iterable[Signed]) -> None:
-        """The interval is settled. ``answers``: what its auditors have signed."""
+        """Cleans up after a settled interval, and stores ``answers``, the receipts of its auditors, beside the draw."""
         id, effects = receipts.id, self._effects
         key = self._own.pop(id, "")  # It is missing if this orchestrator has taken the session over again meanwhile.
         if key and (signed := [signed_to_json(answer) for answer in answers]):
@@ -80,7 +80,7 @@ class Draws:
     # --- own draws ------------------------------------------------------------------------------------------
 
     def _draw(self, interval: Sha256) -> Asked[Draw]:
-        """One at a time, because each reveals the secret of the one before."""
+        """Queues a draw for an interval. Draws are serialized, because each reveals the secret to which the previous one committed."""
 
         def ask(then: Callable[[Draw], None]) -> None:
             self._waiting.append((interval, then))
@@ -111,7 +111,7 @@ class Draws:
         author = self._effects.author
         return f"community/draws/{author.peer}/{author.incarnation.boot:020d}/{number:020d}"
 
-    # --- those of others ------------------------------------------------------------------------------------
+    # --- draws of others ------------------------------------------------------------------------------------
 
     def _look_for_intervals(self) -> None:
         """Draw for intervals that other orchestrators have stored, now and every few seconds."""

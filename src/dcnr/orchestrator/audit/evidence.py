@@ -38,26 +38,26 @@ from dcnr.trust.verdict import AuditorOutcome
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accusation:
-    """A wrong result. ``receipts``: of the accused PNode for the wrong step and, if it is known, for the one before. ``others``: of
-    those who have computed the step with another result."""
+    """The material for evidence of a wrong result. ``receipts``: the accused PNode's for the wrong step and, if known, for the one before.
+    ``others``: the receipts of PNodes that computed the step with another result."""
 
     state: SessionState
-    """With the placement, in which the accused PNode has the part of ``host``."""
+    """Session state with the placement in which the accused PNode computed the stage of ``host``."""
     host: PeerId
     definition: Definition
     record: Record
-    """Without later extensions: the session's id follows from it."""
+    """The session's record without later extensions: the session's id follows from it."""
     receipts: Sequence[Signed]
     later: Sequence[Signed] = ()
-    """Its receipts of the steps after the wrong one."""
+    """The accused PNode's receipts of the steps after the wrong one."""
     others: Sequence[Signed] = ()
     draws: Sequence[Draw] = ()
     stored: Sequence[Signed] = ()
-    """Its statement that it has stored another state."""
+    """The accused PNode's signed statement that it has stored a state other than the one in its receipt."""
 
 
 class Archive:
-    """See the module's docstring."""
+    """Stores evidence of wrong results with its input objects, and deletes the oldest beyond the limits on count and size."""
 
     def __init__(self, effects: Effects) -> None:
         self._effects = effects
@@ -65,7 +65,7 @@ class Archive:
         self._kept: list[tuple[str, int]] = []
         """Id and bytes of the evidence that is kept, the newest last."""
         self._old: set[str] = set()
-        """Evidence that is not kept any more."""
+        """Ids of the evidence that is to be deleted."""
         self._copying: Counter[SessionId] = Counter()
         self._copied: dict[SessionId, set[str]] = {}
 
@@ -113,17 +113,17 @@ class Archive:
         return id
 
     def keep_answer(self, evidence: WrongResponse, session: SessionId, size_bytes: int) -> Sha256:
-        """Store the evidence of a wrong answer, and return its id. ``session``: has the weights, of ``size_bytes``."""
+        """Stores the evidence of a wrong completion, and returns its id. The weights, of ``size_bytes``, are objects of ``session``."""
         if size_bytes > self._effects.limits.evidence_bytes:
             return self._keep_from(evidence, session, 0, lambda: None)
         return self._keep_from(replace(evidence, objects=evidence.inputs), session, size_bytes, lambda: None)
 
     def expect_sum(self, session: SessionId) -> None:
-        """PNodes begin to upload the objects for a :meth:`keep_sum`. Until that has copied them, none is deleted for other evidence."""
+        """Announces uploads for a :meth:`keep_sum`. Until that has copied them, no object of ``session`` is deleted for other evidence."""
         self._copying[session] += 1
 
     def keep_sum(self, evidence: WrongSum, session: SessionId, size_bytes: int) -> Sha256:
-        """Store the evidence of a wrong sum, and return its id. ``session``: PNodes have uploaded its objects there for this purpose."""
+        """Stores the evidence of a wrong gradient sum, and returns its id. PNodes have uploaded its objects to ``session`` for this."""
         keys = tuple(object_key(session, sha256) for sha256 in evidence.inputs)
 
         def copied() -> None:
@@ -174,7 +174,7 @@ class Archive:
             self._effects.out.append(StoreDelete(keys=old))
 
     def _needed(self, accusation: Accusation) -> tuple[Signed, ...]:
-        """The later receipts up to a correct signature."""
+        """The accused PNode's later receipts, up to the first with a valid signature."""
         signed = (accusation.receipts[-1], *accusation.later)
         number = next((n for n, receipt in enumerate(signed) if is_signed(receipt, RECEIPT, self._effects.verify)), 0)
         return signed[1 : number + 1]
@@ -186,14 +186,14 @@ class Archive:
                 self._effects.after(self._effects.limits.store_retry_s, partial(self._remove, outcome))
 
     def _remove(self, outcome: AuditorOutcome) -> None:
-        """Some stores list new names late, so those that are known are deleted first."""
+        """Deletes an auditor's uploads. The known keys go first, because some stores list new objects late."""
         if outcome.stored:
             keys = tuple(object_key(outcome.audit, sha256) for sha256 in outcome.stored)
             self._effects.out.append(StoreDelete(keys=keys))
         self._effects.flows.start(remove(self._effects, outcome.audit))
 
     def _settings(self, numeric_class: str) -> tuple[int, bool]:
-        """Threads, and whether portable kernels are used: equal on all machines of a class."""
+        """Thread count of a numeric class, and whether it uses portable kernels. Both are equal on all its machines."""
         for node in self._effects.nodes.values():
             if node.capabilities.numeric_class == numeric_class:
                 facts = node.capabilities.class_facts

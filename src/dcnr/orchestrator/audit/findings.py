@@ -1,4 +1,4 @@
-"""What follows from an audit: evidence, an event, an entry of the ledger, and without whom the session continues."""
+"""The consequences of an audit: evidence, an event, a ledger entry, and the exclusion of PNodes from the session."""
 
 from __future__ import annotations
 
@@ -18,37 +18,36 @@ from dcnr.trust.receipts import Account
 from dcnr.trust.verdict import GONE, OBSTACLES, AuditorOutcome, contradicts
 
 TRAINING_FLOPS = 3
-"""Forward and backward together, as a multiple of forward."""
+"""FLOPs of forward and backward together, as a multiple of forward."""
 DOUBTS_MOST = 2
-"""A session continues without a PNode that has so often contradicted another one, or could not show how it had computed something. So a
-liar can cost it as many returns to an older state, and one more when it is proven to lie."""
+"""Number of doubts (contradicting another PNode, or failing to produce inputs for an audit) after which a session excludes a PNode. So a
+liar can cost it as many rollbacks, and one more when it is proven to lie."""
 GONE_MOST = 2
-"""How often in an hour a session computes steps again because the states from before them were lost. Further such steps are not audited."""
+"""Maximum rollbacks per hour to repeat steps whose audit failed because their base states were lost. Further ones stay unaudited."""
 
 
 class Findings:
-    """See the module's docstring."""
+    """Acts on the results of one session's audits, and remembers which PNodes the session distrusts."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._effects = context.effects
         self._auditors = context.auditors
         self.wrong: set[PeerId] = set()
-        """PNodes without which the session continues, because their results were wrong, because they fail again and again, or because of
-        :data:`DOUBTS_MOST`."""
+        """PNodes that the session excludes: for wrong results, for repeated failures, or because of :data:`DOUBTS_MOST`."""
         self.unproven: dict[PeerId, int] = {}
         """The first step of each host that was not audited."""
         self._doubts: dict[PeerId, set[PeerId | Instance]] = {}
-        """Of each host: PNodes that it has contradicted, and placements in which it could not show what it had computed."""
+        """Doubts per host: the PNodes that it has contradicted, and the placements in which it failed to produce inputs for an audit."""
         self._gone = 0
-        """Times in the last hour for :data:`GONE_MOST`."""
+        """Number of rollbacks in the last hour that count toward :data:`GONE_MOST`."""
 
-    # --- what others get to know ----------------------------------------------------------------------------
+    # --- evidence and reports -------------------------------------------------------------------------------
 
     def accuse(
         self, audit: Audit, peer: PeerId, step: int, receipts: Sequence[m.Signed], outcomes: Sequence[AuditorOutcome]
     ) -> None:
-        """Store the evidence against a PNode. ``receipts``: its own of the interval."""
+        """Stores the evidence against a PNode. ``receipts``: that PNode's receipts of the interval."""
         interval, number = audit.interval, step - audit.interval.first
         known = [interval.before[peer]] if peer in interval.before else []
         claimed = Account.from_bytes(receipts[number].body).result
@@ -103,7 +102,7 @@ class Findings:
     def work(
         self, interval: Interval, host: PeerId, peer: PeerId, result: str, auditors: tuple[PeerId, ...] = ()
     ) -> SettledWork:
-        """``peer`` has computed the part of ``host``. What it cannot show, or not in time, earns nothing."""
+        """The ledger item for ``peer`` having computed the stage of ``host``. Work that it cannot show in time earns no credit."""
         shown = peer not in interval.not_shown and not self._auditors.hands_over_slowly(peer)
         vnodes = [v for v, spot in interval.state.placement.items() if spot.peer == host and shown]
         rows = self._context.record().recipe.batch_size * len(interval.steps)
@@ -123,7 +122,7 @@ class Findings:
     # --- who is wrong ---------------------------------------------------------------------------------------
 
     def leave_out(self, peer: PeerId) -> bool:
-        """Continue without a PNode that fails again and again, if others are here."""
+        """Excludes a PNode that fails repeatedly, unless no other is available. Returns whether it was excluded."""
         left_out = {peer, *self.wrong}
         if not any(n.available and p not in left_out for p, n in self._effects.nodes.items()):
             return False
@@ -131,7 +130,7 @@ class Findings:
         return True
 
     def proven(self, interval: Interval, peer: PeerId, step: int, reason: str) -> Wrong:
-        """The session continues without the PNode."""
+        """Excludes a PNode whose result is proven wrong, and returns the finding that rolls the session back."""
         self.wrong.add(peer)
         return Wrong(
             instance=interval.instance,
@@ -144,7 +143,7 @@ class Findings:
         )
 
     def not_shown(self, interval: Interval, peer: PeerId) -> Wrong:
-        """What a PNode cannot show counts as not computed. Otherwise it could restart whenever it is audited."""
+        """The finding for a PNode that cannot produce its inputs. Its work counts as not done, or it could dodge audits by restarting."""
         interval.not_shown.add(peer)
         first = interval.first
         reason = f"PNode {peer[:12]} cannot show how it has computed step {first}"
@@ -153,9 +152,9 @@ class Findings:
         return Wrong(instance=interval.instance, step=first, base=interval.base, reason=reason)
 
     def undecided(self, audit: Audit, step: int) -> Wrong | None:
-        """Whether the session computes an interval again because its audit has ended without a result. Either a trusted auditor has found
-        another result than a stranger from ``step`` on: then it continues without the stranger, whom nobody accuses. Or the states from
-        before the interval were lost: then it begins from a checkpoint, which auditors can read as well."""
+        """The finding, if any, that repeats an interval whose audit had no result. Either a trusted auditor contradicts an untrusted host
+        from ``step`` on: then the host is excluded, but not accused. Or the interval's base states were lost: then the session rolls back
+        to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
         if not is_trusted(peer) and (by := contradicts(audit.accounts, audit.outcomes, is_trusted)):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
@@ -174,7 +173,7 @@ class Findings:
         return Wrong(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)
 
     def contradiction(self, interval: Interval, step: int, found: Iterable[tuple[PeerId, PeerId, int]]) -> Wrong:
-        """PNodes contradict each other about what one has sent to the other. See :func:`dcnr.trust.intervals.contradictions`."""
+        """The finding for senders and receivers whose receipts differ about a tensor (:func:`dcnr.trust.intervals.contradictions`)."""
         reasons = []
         for sender, receiver, edge in found:
             data = {"sender": sender, "receiver": receiver, "edge": edge, "step": step}
@@ -186,14 +185,14 @@ class Findings:
         return Wrong(instance=interval.instance, step=step, base=interval.base, reason=reasons[0])
 
     def blame(self, state: SessionState, sender: PeerId, receiver: PeerId) -> None:
-        """One of the two lies, unless the sender has taken the place of a lost PNode, which may have sent something else."""
+        """Handles a sender and a receiver who contradict each other. One lies, unless the sender replaced a lost PNode that sent first."""
         if self._context.record().recipe.redundancy == 1 or sender in state.twins:
             self.part(sender, receiver)
         else:
             self._auditors.suspect(sender, receiver)
 
     def part(self, one: PeerId, other: PeerId) -> None:
-        """Nobody can say which of the two is wrong, so they do not work together for some time, and both are audited."""
+        """Keeps two PNodes apart for some time and audits both more often, because nobody can say which of them is wrong."""
         until = Instant(self._effects.now + self._effects.limits.pair_memory_s)
         self._effects.nodes.parted[frozenset({one, other})] = until
         self._auditors.suspect(one, other)

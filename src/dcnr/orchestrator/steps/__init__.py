@@ -1,1 +1,1 @@
-"""The steps of a session: microbatches, hosts, updates, and the states that are kept."""
+"""The parts that both training strategies share: tracking of steps, tickets of hosts, checkpoints and peer snapshots."""

@@ -1,7 +1,6 @@
-"""The checkpoints of one session: when the state after a step is stored, and its commit.
+"""Checkpoints of one session: when the state after a step is uploaded to the store, and how it is committed.
 
-A checkpoint is complete or does not exist: all objects are stored before the manifest, and the manifest before its log
-entry.
+A checkpoint is atomic: all objects are stored before the manifest, and the manifest before its log entry.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from dcnr.session.tokens import writing
 class Checkpoint(Snapshot):
     committing: bool = False
     tokens_at: dict[PeerId, Instant] = field(default_factory=dict)
-    """When each host has got its token."""
+    """When each host last got an upload token."""
 
 
 class Checkpoints(Snapshots[Checkpoint]):
-    """See the module's docstring."""
+    """Schedules a session's checkpoints, one at a time, and commits each when all its states are in the store."""
 
     def __init__(
         self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, training: SnapshotOwner
@@ -40,28 +39,28 @@ class Checkpoints(Snapshots[Checkpoint]):
         self.full = ""
         """Why the store refuses objects of this session; '' = it accepts them."""
         self.busy = False
-        """A commit is being verified or older ones are being dropped: no snapshot meanwhile."""
+        """Whether a commit is being verified or older ones are being dropped. No checkpoint starts meanwhile."""
         self.on_commit: Callable[[int], None] = lambda step: None
         """Called with the step of every commit."""
         self._gated = 0
-        """For the steps up to this one, it is decided whether their states are stored."""
+        """Newest step for which it is decided whether its states are stored."""
         self._save_interval = SaveInterval(
             effects.now, prior_s=effects.limits.fallback_prior_s, least_s=effects.limits.commit_least_s
         )
-        """When to make commits in addition to those of the recipe."""
+        """Schedule of the checkpoints that are taken in addition to those of the recipe."""
         self._refusals = 0
         """Number of consecutive failures to store the last state."""
         self._reported: set[str] = set()
-        """Reasons of these failures that have been reported."""
+        """Reasons of failures to store the last state that have already been reported."""
         self._pause_s = 0.0
-        """Pause before the last state is requested again."""
+        """Backoff before the last state is requested again."""
         self._again_at = Instant(0.0)
         self._busy_since = effects.now
-        """Since when the store has had the work that makes it :attr:`busy`."""
+        """Start of the store work that has set :attr:`busy`."""
         self._due = 0, effects.now
         """The newest step whose checkpoint has fallen due, and when that step was ready to begin."""
         self._interval_s = 0.0
-        """Time between the last two such steps."""
+        """Time between the last two steps whose checkpoints fell due."""
         self._took_s = 0.0
         """Duration of the last complete checkpoint, from the end of its step until it was verified."""
         self._polling = False
@@ -134,7 +133,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         return True
 
     def _count_wait(self, step: int) -> None:
-        """The checkpoint of a step begins. Tell followers if waiting for previous checkpoints takes most of the session's time."""
+        """Adds up the time that steps wait for previous checkpoints, and warns followers if that is most of the session's time."""
         now = self._effects.now
         self._waited_s += now - self._due[1]
         most_s = max(self._effects.limits.store_patience_s, (now - self._placed_at) / 2)
@@ -185,7 +184,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         self.busy = self.wanted = False
 
     def space(self, reason: str) -> None:
-        """The store is full, or accepts objects again (''). Hosts repeat their uploads, so a reason is reported once."""
+        """Records why the store is full, or that it has space again (''). Hosts retry their uploads, so a reason is reported once."""
         if not self._owner.active or reason == self.full:
             return
         self.full = reason
@@ -199,7 +198,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         return self._effects.token(writing(self._id, peer)), ()
 
     def renew_token(self, peer: PeerId) -> None:
-        """The step and the uploads together may take longer than a token is valid."""
+        """Sends a host a fresh upload token if needed, because the step and the uploads together may outlast a token."""
         current, now = self._current, self._effects.now
         if current is None or current.committing:
             return
@@ -207,7 +206,7 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._request(peer, current)
 
     def host_lost(self, peer: PeerId) -> None:
-        """Another PNode continues in its place, which has not copied the state."""
+        """Abandons the checkpoint in progress, because the lost host's replacement has not copied the state."""
         if self._current is not None:
             self._abandon(f"PNode {peer} is lost")
 
@@ -240,7 +239,7 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._owner.advance()
 
     def _keep_last(self) -> None:
-        """All steps are done and no complete commit has the last state: request it again."""
+        """Requests the final checkpoint again, if all steps are done and no commit has the last state."""
         last = self._owner.recipe.steps
         steps = self._owner.steps
         done = steps is not None and steps.done_step == last
@@ -249,7 +248,7 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._begin(Checkpoint(step=last, waiting=set(self._owner.hosts())))
 
     def stored(self, peer: PeerId, message: m.Stored) -> None:
-        """An object is in the store. Hosts repeat this message until it is answered."""
+        """Handles a host's report that a state is in the store. Hosts repeat it until it is answered."""
         if not self._is_current(message):
             return
         committed = any(c.step == message.step for c in self._log.state.commits)
@@ -326,8 +325,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         self._owner.advance()
 
     async def collect(self, *, delete: bool) -> tuple[str, ...]:
-        """See :meth:`Commits.collect`. No snapshot starts meanwhile, because it could have the same bytes as an object to be deleted.
-        Raises :class:`Unavailable`."""
+        """Runs :meth:`Commits.collect`, and raises :class:`Unavailable` if that is refused. No snapshot starts meanwhile, because it could
+        have the same bytes as an object to be deleted."""
         if self._current is not None or self.busy:
             raise Unavailable("a checkpoint is being written, read back or dropped: try again in a moment")
         self.busy, self._busy_since = True, self._effects.now

@@ -1,6 +1,5 @@
-"""The commits of a session as the store has them: their manifests with all losses, the check of their objects, and the deletion of
-what no commit uses. Before objects are deleted, the log says that their commit is dropped.
-"""
+"""The committed checkpoints of a session in the store: their manifests with all losses, verification, and garbage collection. A commit is
+logged as dropped before its objects are deleted."""
 
 from __future__ import annotations
 
@@ -22,18 +21,18 @@ from dcnr.session.record import InitialCheckpoint
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorePoint:
-    """A state from which steps can be computed again."""
+    """A state from which training can resume: a commit, a peer snapshot or the initial weights."""
 
     step: int
     states: Mapping[VNodeId, StoredState | None]
-    """Of every VNode with parameters; ``None`` = it follows from the seed."""
+    """The stored state of every VNode with parameters; ``None`` = it follows from the seed."""
     keepers: dict[VNodeId, tuple[m.Neighbour, ...]] = field(default_factory=dict)
-    """PNodes that have those states that are not in the store, without those that failed to return them."""
+    """Per VNode, the PNodes that keep a state which is not in the store, without those that failed to return it."""
 
 
 class Commits:
-    """See the module's docstring. ``init``: the commit of another session with the initial weights. ``active``: whether the session runs
-    and this orchestrator commands it."""
+    """Reads, writes, verifies and deletes a session's commits. ``init``: the commit of another session with the initial weights.
+    ``active``: whether the session runs and this orchestrator commands it."""
 
     def __init__(
         self,
@@ -50,7 +49,7 @@ class Commits:
         self.losses: dict[int, float] = {}
         """Loss of every step, for the manifests. Each manifest has the losses of its own steps."""
         self.scales: dict[int, float] = {}
-        """The same for clipping factors; 1.0 is left out."""
+        """Clipping factor of every step, for the manifests; 1.0 is left out."""
         self.initial: CheckpointManifest | None = None
         """Manifest of the initial weights, if they come from another session."""
         self.stateful = tuple(v for v, info in network.vnodes.items() if info.parameters)
@@ -73,7 +72,7 @@ class Commits:
     # --- manifests ------------------------------------------------------------------------------------------
 
     def version(self, vnode: VNodeId, step: int) -> int:
-        """The VNode's object after ``step``; VNodes that are not trained keep their initial one."""
+        """Version of a VNode's state after ``step``: the step itself, or 0 if the VNode is not trained."""
         return step if self._network.uses(vnode) else 0
 
     async def load(self) -> None:
@@ -98,7 +97,7 @@ class Commits:
                 self._emit(events.CheckpointDamaged(step=0, reason=f"the manifest of its initial weights: {error}"))
 
     async def load_base(self) -> None:
-        """The same, with the manifest of a base that is not a commit. If that one is invalid, it stays unknown."""
+        """Reads the manifests like :meth:`load`, and that of a base which is not a commit. If that one is invalid, it stays unknown."""
         base = self._log.state.base
         if base.manifest is not None and base.manifest not in self.manifests and self._log.state.on_pnodes():
             try:
@@ -113,11 +112,11 @@ class Commits:
         await self.load()
 
     async def _read(self, sha256: Sha256) -> CheckpointManifest:
-        """Raises :class:`ProtocolError` if the manifest is missing or damaged."""
+        """Reads a manifest from the store. Raises :class:`ProtocolError` if it is missing or damaged."""
         return CheckpointManifest.from_bytes(await self._effects.read(manifest_key(self._id, sha256)) or b"", sha256)
 
     def states(self, manifest: Sha256 | None) -> dict[VNodeId, StoredState | None]:
-        """Those in a known manifest; ``None`` = the initial ones."""
+        """The state of each VNode in a loaded manifest; ``manifest`` ``None`` = the initial states."""
         found = self.initial if manifest is None else self.manifests[manifest]
         return {v: found.states.get(v) if found else None for v in self.stateful}
 
@@ -195,7 +194,7 @@ class Commits:
         return ": ".join(min(damaged.items())) if damaged else ""
 
     async def withdraw(self, after: int, reason: str) -> None:
-        """Never use anything again that was computed after this step. It is one entry, because this orchestrator may die."""
+        """Invalidates everything computed after step ``after``, in a single log entry, because this orchestrator may die midway."""
         wrong = [commit.step for commit in self._log.state.commits if commit.step > after]
         for step in wrong:
             self._emit(events.CheckpointDamaged(step=step, reason=reason))
@@ -233,7 +232,7 @@ class Commits:
         return oldest
 
     async def _drop(self, commit: Base) -> None:
-        """Delete its unused objects. Manifests stay, because they contain the losses."""
+        """Logs a commit as dropped, and deletes the objects that nothing else uses. Manifests stay, because they contain the losses."""
         await self._log.written(Kind.DROP, lambda index: {"step": commit.step})
         self._emit(events.CheckpointDropped(step=commit.step))
         self._verified.discard(commit.step)

@@ -1,4 +1,4 @@
-"""Which PNodes host a session: their tickets, their withdrawals, and which of them must still answer."""
+"""The handshake between an owner and its hosts: tickets, withdrawals, and their acknowledgments."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dcnr.session.record import Record
 
 
 class Hosting:
-    """See the module's docstring. ``active``: whether the session runs and this orchestrator commands it."""
+    """Sends tickets and withdrawals, and tracks who must still answer. ``active``: whether the session runs under this owner."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Hosting:
         self.unwithdrawn: set[PeerId] = set()
         """Former hosts that have not released the session."""
         self.released = False
-        """The session waits, and its hosts have been released."""
+        """Whether the session waits for a placement and has released its hosts."""
         self.replaced: set[PeerId] = set()
         """Hosts of the current placement whose twins have taken their places, and former twins."""
         self.unloaded: set[PeerId] = set()
@@ -49,7 +49,7 @@ class Hosting:
         self._record = record
         self._active = active
         self._holders: Mapping[VNodeId, m.Neighbour] = {}
-        """Where hosts get states that are not in the store."""
+        """Per VNode, the PNode from which its host fetches a base state that is not in the store."""
         self._holding: set[PeerId] = set()
         self._with_snapshots: set[PeerId] = set()
         """PNodes that have hosted something since this start. They delete its data when the session is finished."""
@@ -70,7 +70,7 @@ class Hosting:
     # --- placements -----------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """A placement is in the log. Its hosts may have their tickets already, from a previous owner."""
+        """Resets the handshake for a newly logged placement. Its hosts may have their tickets already, from a previous owner."""
         placement = self._log.state.placement
         self.unticketed, self.unwithdrawn, self.replaced = set(), set(), set()
         self._holding |= self._updaters()
@@ -99,7 +99,7 @@ class Hosting:
             self.withdraw(peer)
 
     def adopt(self, late: Iterable[PeerId]) -> None:
-        """The previous owner has not sent tickets to the hosts ``late``: :meth:`send_tickets` will."""
+        """Notes the hosts ``late`` that got no tickets from the previous owner, for :meth:`send_tickets`."""
         self.unticketed, self._holders = set(late), self._peer_snapshots.holders()
 
     def send_tickets(self) -> None:
@@ -123,7 +123,7 @@ class Hosting:
         return RestorePoint(step=base.step, states=commits.states(base.manifest), keepers=keepers)
 
     def withdraw(self, peer: PeerId, *, forget: bool = False) -> None:
-        """``forget``: delete the session's data as well."""
+        """Withdraws the session from a PNode. With ``forget``, the PNode deletes the session's data as well."""
         state = self._log.state
         # A previous owner may have replaced an updater.
         replaced = peer not in self._updaters() if state.data_parallel else peer in self.replaced
@@ -140,7 +140,7 @@ class Hosting:
         )
 
     def release(self) -> None:
-        """A waiting session holds no memory that another session may be waiting for."""
+        """Releases all hosts, so that a waiting session holds no memory that another session may be waiting for."""
         if self.released:
             return
         self.released = True
@@ -151,7 +151,7 @@ class Hosting:
     # --- answers --------------------------------------------------------------------------------------------
 
     def withdrawn(self, peer: PeerId, message: m.Withdrawn) -> bool:
-        """Returns whether it answers the newest message, and not one from before its newest tickets."""
+        """Handles a ``Withdrawn``. Returns whether it is current, and not from before the PNode's newest tickets."""
         state = self._log.state
         if message.epoch != state.epoch or message.before < state.instance:
             return False
@@ -177,7 +177,7 @@ class Hosting:
     # --- the end --------------------------------------------------------------------------------------------
 
     def leave(self) -> None:
-        """This orchestrator stops commanding the session."""
+        """Stops waiting for withdrawals, because this orchestrator no longer commands the session."""
         self.unwithdrawn = set()
 
     def end(self, *, finished: bool) -> None:
@@ -191,6 +191,6 @@ class Hosting:
             self.withdraw(peer, forget=finished)
 
     def back_after_end(self, peer: PeerId, *, finished: bool) -> None:
-        """A PNode has connected after the end of the session."""
+        """Withdraws the ended session from a PNode that has connected since, if it may still have something of it."""
         if peer in self._holding or (finished and peer in self._with_snapshots):
             self.withdraw(peer, forget=finished)

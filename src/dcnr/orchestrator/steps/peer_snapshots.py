@@ -1,9 +1,9 @@
-"""States between commits, kept by the hosts and by one other PNode each, for fast recovery.
+"""Peer snapshots: states between commits, kept by each host and one *replica holder* (together the *keepers*), for fast recovery.
 
-A *mark* is complete when every VNode's state after the step is on two PNodes and the step is done. Then a loss costs the
-steps since the mark instead of those since the commit, as long as one keeper of each state is left. The store is not used
-until a rollback starts from the mark. Marks are not guaranteed: one that fails is dropped. Two updaters have the newest state
-anyway, so they take a mark only for a move.
+A peer snapshot is complete when the step is done and every VNode's state after it is on two PNodes. Then a failure costs only the steps
+since the snapshot, as long as one keeper of each state is left. The store is not used until a rollback starts from it. Peer snapshots are
+best effort: one that fails is dropped. Two updaters have the newest state anyway, so they take one only for a move. The protocol, the
+limits and the events call a peer snapshot "mark", and its replica holder "guard".
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from dcnr.session.log import PLACING, Base, Keeper
 
 @dataclass(slots=True, kw_only=True)
 class PeerSnapshot(Snapshot):
-    """One in progress."""
+    """A peer snapshot in progress."""
 
     keepers: dict[VNodeId, tuple[m.Neighbour, ...]]
-    """PNodes that will have the state of a VNode: its host and the host's guard."""
+    """PNodes that will have the state of a VNode: its host and the host's replica holder."""
     replica_holders: Mapping[PeerId, m.Neighbour]
-    """By host: the other PNode that keeps its states."""
+    """The replica holder of each host: the other PNode that keeps its states."""
     asked_at: Instant
 
 
 class PeerSnapshots(Snapshots[PeerSnapshot]):
-    """See the module's docstring. The newest complete mark is known."""
+    """Schedules and takes a session's peer snapshots, and offers the newest complete one as the base of a rollback or move."""
 
     def __init__(
         self,
@@ -61,14 +61,14 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             v: state_bytes(network, [v], optimizer=optimizer.kind, momentum=optimizer.momentum, delay=delay)
             for v in updating
         }
-        """Sizes of states."""
+        """Size of each trained VNode's state."""
         self.size_bytes = sum(self._bytes.values())
         self.heir: PeerId | None = None
-        """The PNode that will need the states of the mark that is wanted. It keeps them, so that they are sent once."""
+        """Destination of a planned move. It becomes the replica holder of the move's snapshot, so that the states are sent only once."""
         self.stop_s = effects.limits.move_patience_s
-        """For how long the session may stop for the mark that is wanted."""
+        """How long the session may stand still for the snapshot that a move needs."""
         self._deadline_pending = False
-        """That time begins when the step is done."""
+        """Whether the timer for ``stop_s`` is still to be started, when the snapshot's step is done."""
         limits = effects.limits
         self._save_interval = SaveInterval(
             effects.now,
@@ -78,11 +78,11 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             urgent_factor=limits.mark_urgent_factor,
         )
         self.replica_holders: set[PeerId] = set()
-        """PNodes that keep states."""
+        """PNodes that were told to keep and serve states of the session, hosts included."""
         self.on_kept: Callable[[RestorePoint], None] = lambda kept: None
-        """Called with every complete mark and every commit."""
+        """Called with every complete peer snapshot and every commit."""
         self.needed: Callable[[PeerId], Collection[Sha256]] = lambda peer: ()
-        """Other states that a PNode has to keep."""
+        """Returns the states that a PNode has to keep besides those of the newest peer snapshot."""
         self.urgent: Callable[[int], bool] = lambda step: False
         """Whether the state after a step is needed earlier than for recovery."""
         self._avoid_until: dict[PeerId, Instant] = {}
@@ -90,10 +90,10 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.token = effects.token(f"marks/{id}")
         """The token for reading states from keepers."""
 
-    # --- the mark as a base ---------------------------------------------------------------------------------
+    # --- the peer snapshot as a base ------------------------------------------------------------------------
 
     def base(self) -> RestorePoint | None:
-        """The newest complete mark, if it is newer than the newest commit and each of its states has a keeper."""
+        """The newest complete peer snapshot, if it is newer than the newest commit and each of its states has a keeper."""
         snapshot = self.newest
         if snapshot is None or snapshot.step <= self._log.state.newest().step:
             return None
@@ -105,19 +105,18 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return self._checkpoints.step_in_flight
 
     def keeps_commit(self, uses: Callable[[int], bool]) -> None:
-        """``uses``: whether the commit of a step is still needed."""
+        """Installs ``uses``, which tells whether the commit of a step is still needed and must not be dropped."""
         self._commits.in_use = uses
 
     def gone(self) -> bool:
-        """Whether a state of the newest mark is lost: none of its keepers is connected or may reconnect."""
+        """Whether a state of the newest peer snapshot is lost: none of its keepers is connected or may reconnect."""
         snapshot, lost = self.newest, self._effects.nodes.is_lost
         return snapshot is None or any(
             all(lost(k.peer, k.incarnation) for k in keepers) for keepers in snapshot.keepers.values()
         )
 
     async def choose_base(self) -> Base:
-        """The newest step whose states are all available: that of the newest commit or of a mark, whose manifest is then
-        stored."""
+        """The newest step whose states are all available: the newest commit, or a peer snapshot, whose manifest is then stored."""
         while (snapshot := self.base()) is not None:
             previous = self._log.state.newest()
             states = {v: state for v, state in self._states(snapshot).items() if state is not None}
@@ -130,7 +129,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return self._log.state.newest()
 
     def _keepers(self, snapshot: RestorePoint, vnode: VNodeId) -> list[m.Neighbour]:
-        """Those that are here, with their current addresses."""
+        """The connected keepers of a VNode's state, with their current addresses."""
         return [self._effects.nodes.neighbour(k.peer) for k in snapshot.keepers[vnode] if self._is_here(k)]
 
     def _is_here(self, keeper: m.Neighbour) -> bool:
@@ -138,14 +137,13 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return node is not None and node.descriptor.incarnation == keeper.incarnation
 
     def _states(self, snapshot: RestorePoint | PeerSnapshot) -> dict[VNodeId, StoredState | None]:
-        """Those that never change are those of the newest commit."""
+        """All states of a peer snapshot. Those of VNodes that are not trained come from the newest commit."""
         return self._commits.states(self._log.state.newest().manifest) | {
             v: snapshot.states[v] for v in snapshot.keepers
         }
 
     def holders(self) -> dict[VNodeId, m.Neighbour]:
-        """Choose the keepers from which hosts read the base, if it is the newest mark, and send them this owner's token.
-        Tickets must follow."""
+        """Chooses the keepers from which hosts read the base, if that is a peer snapshot, and sends them the token. Tickets must follow."""
         snapshot, state = self.newest, self._log.state
         if snapshot is None or snapshot.step != state.base.step or not state.on_pnodes():
             return {}
@@ -156,8 +154,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             # A leaving PNode may end at any moment, and one that did not answer may have ended.
             keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
             found[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
-        # The keepers of a previous owner's mark know its token. Send the new one only when tickets with it follow: hosts
-        # that already have tickets use the old one, and PNodes accept two tokens.
+        # The keepers of a previous owner's snapshot know its token. Send the new one only when tickets with it follow: hosts that already
+        # have tickets use the old one, and PNodes accept two tokens.
         for peer in sorted({holder.peer for holder in found.values()} - self.replica_holders):
             self.admit(peer)
         return found
@@ -170,7 +168,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             snapshot.keepers[vnode] = tuple(k for k in snapshot.keepers[vnode] if k.peer != keeper.peer)
 
     def logged(self, base: Base) -> dict[VNodeId, tuple[Keeper, ...]]:
-        """The keepers to log with a placement whose base is the newest mark; empty for another base."""
+        """The keepers to log with a placement whose base is the newest peer snapshot; empty for another base."""
         snapshot = self.newest
         if snapshot is None or base.manifest is None or base.step != snapshot.step or base == self._log.state.newest():
             return {}
@@ -180,7 +178,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         }
 
     def recall(self) -> None:
-        """Use the logged keepers, if the base is a mark of a previous owner and nothing newer exists."""
+        """Restores a previous owner's peer snapshot from the logged keepers, if it is the base and nothing newer exists."""
         state = self._log.state
         if state.since not in PLACING:
             return
@@ -194,7 +192,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.newest = RestorePoint(step=state.base.step, states=manifest.states, keepers=keepers)
 
     def _overtaken(self, step: int) -> None:
-        """Drop marks that are older than a commit. Hosts delete their states, even if the commit turns out to be damaged."""
+        """Drops a peer snapshot that a new commit has overtaken. Hosts delete its states, even if the commit turns out to be damaged."""
         if self.newest is not None and self.newest.step <= step:
             self.newest = None
         manifest = self._log.state.newest().manifest
@@ -202,17 +200,17 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             self.on_kept(RestorePoint(step=step, states=self._commits.manifests[manifest].states))
 
     def return_to(self, kept: RestorePoint) -> None:
-        """Use an older state again, because newer ones contain wrong results. If it is a commit, there is no mark."""
+        """Falls back to an older restore point, because newer ones contain wrong results. If it is a commit, no peer snapshot is left."""
         self.newest = kept if kept.keepers else None
 
     def forget(self) -> None:
-        """Drop the mark, because its states could not be read."""
+        """Drops the newest peer snapshot, because its states could not be read."""
         self.newest = None
 
     # --- placements and owners ------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Called when a placement starts. A mark of the previous placement that is in progress is dropped."""
+        """Called when a placement starts. A peer snapshot of the previous placement that is in progress is dropped."""
         self._current = None
         self.release()
         self._save_interval.saved(self._effects.now, 0.0)
@@ -223,7 +221,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.release()
 
     def release(self) -> None:
-        """Nothing waits for a mark."""
+        """Cancels a move's request for a peer snapshot, so that steps may be opened again."""
         self.wanted = self._deadline_pending = False
         self._hold = 0
         self.heir, self.stop_s = None, self._effects.limits.move_patience_s
@@ -234,7 +232,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             self._effects.send(peer, m.Marked(session=self._id, epoch=self._log.state.epoch, step=0))
 
     def lost(self) -> None:
-        """Record the loss of a host. The more losses, the more often marks are taken."""
+        """Records the loss of a host. The more losses, the more often peer snapshots are taken."""
         self._save_interval.lost()
 
     # --- when -----------------------------------------------------------------------------------------------
@@ -266,7 +264,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     def _hold_at(self, step: int) -> None:
         """Open nothing beyond ``step`` until the move, for a limited time."""
         self._hold = step
-        # A step with contributors can take longer than a session may stop.
+        # A data-parallel step can take longer than a session may stop.
         self._deadline_pending = self._log.state.data_parallel
         if not self._deadline_pending:
             self._limit_stop(step)
@@ -292,7 +290,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
     # --- taking one -----------------------------------------------------------------------------------------
 
     def _take(self, step: int) -> bool:
-        """Start a mark. False if no other PNode can keep it."""
+        """Starts a peer snapshot. ``False`` if a host is not usable, or no other PNode can keep its states."""
         hosts, nodes, spots = self._owner.hosts(), self._effects.nodes, self._log.state.placement
         if any(nodes.usable(peer) is None for peer in hosts):
             return False
@@ -324,7 +322,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return True
 
     def _patience_s(self, snapshot: PeerSnapshot) -> float:
-        """The time that the uploads of a mark may take. Those to one guard share its line."""
+        """Timeout for the uploads of a peer snapshot. Those to one replica holder share its connection."""
         sizes = dict.fromkeys((holder.peer for holder in snapshot.replica_holders.values()), 0)
         for vnode, size in self._bytes.items():
             sizes[snapshot.keepers[vnode][1].peer] += size
@@ -332,8 +330,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return limits.mark_patience_s + max(sizes.values(), default=0) / limits.upload_least_bytes_per_s
 
     def _choose_holder(self, host: PeerId) -> PeerId | None:
-        """The next PNode after ``host`` that can keep its states, on another machine if possible. For a move it may be
-        ``host`` itself, because nothing has been lost."""
+        """Chooses a host's replica holder: the next suitable PNode in a ring, on another machine if possible. For a move it may be ``host``
+        itself, because nothing has been lost."""
         effects, here = self._effects, self._effects.nodes[host].capabilities.hostname
         ring = [
             peer
@@ -349,7 +347,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         return host if self.wanted and effects.nodes[host].descriptor.addresses else None
 
     def admit(self, peer: PeerId) -> None:
-        """Let others read what this PNode keeps of the session."""
+        """Sends a PNode the token with which others may store and read the session's states there."""
         self.replica_holders.add(peer)
         state = self._log.state
         self._effects.send(
@@ -368,7 +366,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._fail(reason, {peer})
 
     def _fail(self, reason: str, hosts: set[PeerId]) -> None:
-        """Give up the mark. ``hosts``: those whose guards have not kept it; these guards are not used for some time."""
+        """Abandons the peer snapshot after a failed upload. The replica holders of ``hosts`` are avoided for some time."""
         snapshot, effects = self._current, self._effects
         assert snapshot is not None
         effects.emit("mark_failed", self._id, {"step": snapshot.step, "reason": reason})
@@ -385,7 +383,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         for peer in sorted(self._owner.hosts()):
             self._send_abandoned(peer, snapshot.step)
         limits, now = self._effects.limits, self._effects.now
-        # A mark that was too slow has used the links, and the next one may be just as slow.
+        # A snapshot that was too slow has used the links, and the next one may be just as slow.
         took_s = now - snapshot.asked_at
         self._save_interval.put_off(
             Instant(now + max(limits.mark_retry_s, limits.mark_cost_factor * took_s)),
@@ -394,15 +392,15 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._owner.advance()
 
     def node_lost(self, peer: PeerId) -> None:
-        """If a keeper without VNodes is lost, the mark can never be complete."""
+        """Abandons the peer snapshot in progress if ``peer``, possibly without VNodes, is one of its keepers."""
         snapshot = self._current
         if snapshot is not None and any(k.peer == peer for keepers in snapshot.keepers.values() for k in keepers):
             self._abandon(f"PNode {peer} is lost")
 
     def stored(self, peer: PeerId, message: m.Stored) -> bool:
-        """Handle a stored state, if it belongs to a mark. Hosts repeat the message until it is answered."""
+        """Handles a stored state, and returns whether it belongs to a peer snapshot. Hosts repeat the message until it is answered."""
         if not self._is_current(message) or message.step == self.committing_step:
-            return False  # A mark of the same step as the commit was taken before the last placement.
+            return False  # A peer snapshot of the same step as the commit was taken before the last placement.
         if self.newest is not None and self.newest.step == message.step:
             self._announce(peer, self.newest)
             return True

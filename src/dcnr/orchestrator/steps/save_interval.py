@@ -1,4 +1,4 @@
-"""How often to save: Young's interval, from the cost of saving and the frequency of losses."""
+"""How often to save: Young's optimal checkpoint interval, from the cost of a save and the failure rate."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from dcnr.machine import Instant
 
 
 class SaveInterval:
-    """Decides when the next save is worth its cost: after sqrt(2 C M), where C is the duration of the last save and M the
-    observed mean time between losses (J. W. Young, "A first order approximation to the optimum checkpoint interval",
-    1974). Before the first loss, one per ``prior_s`` is assumed."""
+    """Decides when the next save is worth its cost: after sqrt(2 C M), where C is the duration of the last save and M the observed mean
+    time between failures (J. W. Young, "A first order approximation to the optimum checkpoint interval", 1974). Before the first failure,
+    one per ``prior_s`` is assumed."""
 
     def __init__(
         self,
@@ -21,8 +21,8 @@ class SaveInterval:
         cost_factor: float = math.inf,
         urgent_factor: float = math.inf,
     ) -> None:
-        """The interval in seconds: at least ``least_s``, and at most ``cost_factor`` times the cost of a save. ``urgent_factor``: the
-        same for saves that are needed for something else than losses."""
+        """The interval is at least ``least_s``, and at most ``cost_factor`` times the cost of a save. ``urgent_factor`` takes the place of
+        ``cost_factor`` for saves that are needed for another purpose than recovery."""
         self._prior_s = prior_s
         self._least_s = least_s
         self._cost_factor = cost_factor
@@ -32,7 +32,7 @@ class SaveInterval:
         self._next_at = self._urgent_at = Instant(now + least_s)
 
     def lost(self) -> None:
-        """Record a loss after which steps were computed again from the last save."""
+        """Records a failure after which steps were computed again from the last save."""
         self._losses += 1
 
     def saved(self, now: Instant, cost_s: float) -> None:
@@ -44,7 +44,7 @@ class SaveInterval:
         self._urgent_at = Instant(now + max(self._urgent_factor * cost_s, self._least_s)) if cost_s else self._next_at
 
     def put_off(self, until: Instant, urgent_until: Instant | None = None) -> None:
-        """When a save may be tried again after a failure."""
+        """Postpones the next save after a failed one."""
         self._next_at = until
         self._urgent_at = until if urgent_until is None else urgent_until
 

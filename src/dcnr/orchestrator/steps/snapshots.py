@@ -1,6 +1,5 @@
-"""Snapshots: all hosts copy their states after the same step and upload them, as a checkpoint to the store
-(:mod:`dcnr.orchestrator.steps.checkpoints`) or as a mark to one other PNode each (:mod:`dcnr.orchestrator.steps.peer_snapshots`).
-"""
+"""The part that checkpoints and peer snapshots share: all hosts copy their states after the same step, and upload them to the store
+(:mod:`dcnr.orchestrator.steps.checkpoints`) or to one other PNode each (:mod:`dcnr.orchestrator.steps.peer_snapshots`)."""
 
 from __future__ import annotations
 
@@ -43,7 +42,7 @@ class SnapshotOwner(Protocol):
     def emit(self, event: events.SessionEvent) -> None: ...
 
     def advance(self) -> None:
-        """Open microbatches again: nothing waits for a snapshot any more."""
+        """Resumes opening microbatches, because nothing waits for a snapshot any more."""
 
     @property
     def evaluations(self) -> EvaluationSchedule: ...
@@ -60,17 +59,16 @@ class Snapshot:
     waiting: set[PeerId]
     """Hosts that have not acknowledged ``SnapshotAt``."""
     states: dict[VNodeId, StoredState] = field(default_factory=dict)
-    """Those that are stored."""
+    """The states that have been uploaded so far."""
     done_at: Instant = Instant(math.inf)
-    """When the step was done."""
+    """When the snapshot's step was done; infinite until then."""
 
 
 S = TypeVar("S", bound=Snapshot)
 
 
 class Snapshots(ABC, Generic[S]):
-    """Takes snapshots for one destination, at most one at a time. It is complete when the step is done and the states of ``vnodes`` are
-    stored."""
+    """Takes snapshots for one destination, one at a time. A snapshot is complete when its step is done and all ``vnodes`` are stored."""
 
     def __init__(
         self,
@@ -83,7 +81,7 @@ class Snapshots(ABC, Generic[S]):
         vnodes: Collection[VNodeId],
     ) -> None:
         self.wanted = False
-        """The state after the next step is stored, and nothing beyond it is opened."""
+        """Whether a snapshot after the next step is requested, beyond which no step is opened."""
         self._effects = effects
         self._log = log
         self._id = id
@@ -92,7 +90,7 @@ class Snapshots(ABC, Generic[S]):
         self._vnodes = vnodes
         self._current: S | None = None
         self._hold = 0
-        """Nothing beyond this step is opened."""
+        """Step beyond which nothing is opened; 0 = no limit."""
 
     @property
     def step_in_flight(self) -> int:
@@ -112,7 +110,7 @@ class Snapshots(ABC, Generic[S]):
 
     @abstractmethod
     def _gate(self, step: int) -> bool:
-        """The same for a step without a snapshot, which may begin one."""
+        """Implements :meth:`gate` for a step that has no snapshot yet, and may begin one."""
 
     def _is_taken(self, step: int) -> bool:
         """Whether a step's snapshot is in progress or committed."""
@@ -141,7 +139,7 @@ class Snapshots(ABC, Generic[S]):
 
     @abstractmethod
     def _destination(self, peer: PeerId, snapshot: S) -> tuple[str, tuple[m.Neighbour, ...]]:
-        """The token for uploading, and the PNode to which a host uploads; none = to the store."""
+        """The upload token for a host, and its replica holder; none = the host uploads to the store."""
 
     def repeat_to(self, peer: PeerId) -> None:
         """A link was opened: repeat a request that an older one may have lost."""
@@ -179,11 +177,11 @@ class Snapshots(ABC, Generic[S]):
         self._effects.send(peer, m.Abandoned(session=self._id, epoch=self._log.state.epoch, step=step))
 
     def _is_current(self, message: m.Stored) -> bool:
-        """Whether a state is of the current placement."""
+        """Whether a stored state belongs to the current placement of an active session."""
         return message.instance == self._log.state.instance and self._owner.active
 
     def _add(self, snapshot: S, message: m.Stored) -> None:
-        """A state is stored."""
+        """Adds an uploaded state to a snapshot, which may complete it."""
         snapshot.states[message.vnode] = StoredState(
             sha256=message.sha256,
             size_bytes=message.size_bytes,
@@ -203,4 +201,4 @@ class Snapshots(ABC, Generic[S]):
 
     @abstractmethod
     def _complete(self, snapshot: S) -> None:
-        """The step is done and all its states are stored."""
+        """Called when the snapshot's step is done and all its states are stored."""

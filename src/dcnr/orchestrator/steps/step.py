@@ -15,21 +15,21 @@ from dcnr.session.recipe import Recipe, grad_scale, root_mean_square, step_loss
 @dataclass(slots=True, kw_only=True)
 class _StepReports:
     losses: dict[tuple[int, int], float] = field(default_factory=dict)
-    """(cost's position, microbatch) to loss."""
+    """Reported losses, by (index of the cost, microbatch)."""
     squares: dict[VNodeId, float] = field(default_factory=dict)
     not_finite: set[VNodeId] = field(default_factory=set)
     scale: float | None = None
     updated: set[VNodeId] = field(default_factory=set)
     metrics: dict[str, float] = field(default_factory=dict)
-    """Metrics of gradients and weights."""
+    """Reported metrics of gradients and weights, by name."""
     squares_of: dict[tuple[str, int], float] = field(default_factory=dict)
-    """(``activation_rms``, microbatch) to the activation's sum of squares."""
+    """Sums of squares of activations, by (name of the ``activation_rms`` metric, microbatch)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinishedStep:
-    """``losses``: of each cost, by microbatch. ``scale``: the clipping factor. ``metrics``: by name, in the definition's order, those
-    that are finite."""
+    """The results of a finished step. ``losses``: per cost and microbatch. ``scale``: the clipping factor. ``metrics``: the finite ones, by
+    name, in the definition's order."""
 
     step: int
     loss: float
@@ -39,7 +39,7 @@ class FinishedStep:
 
 
 def done_before(segments: Sequence[Segment]) -> dict[int, frozenset[int]]:
-    """For each segment those that are done with a microbatch when it is: their gradients have led to its own."""
+    """For each segment, the downstream segments that must have finished a microbatch when it has: their gradients led to its own."""
     sends = {edge: segment.index for segment in segments for edge in segment.grads_out}
     found: dict[int, frozenset[int]] = {}
     for segment in reversed(segments):
@@ -49,10 +49,8 @@ def done_before(segments: Sequence[Segment]) -> dict[int, frozenset[int]]:
 
 
 class StepMachine:
-    """Tracks steps base+1..T. All methods are idempotent, because reports may arrive more than once.
-
-    Reports about VNodes or microbatches that a host was not asked for are ignored.
-    """
+    """Tracks the open microbatches and reports of the steps after ``base_step``. All methods are idempotent, because reports may arrive
+    more than once. Reports about VNodes or microbatches that a host was not asked for are ignored."""
 
     def __init__(
         self,
@@ -66,13 +64,12 @@ class StepMachine:
         counts: Callable[[int], bool] = lambda step: True,
         audited: bool = False,
     ) -> None:
-        """``twins``: hosts that have one, which must finish each microbatch, too. ``counts``: whether the results of a step that
-        is complete are accepted. ``audited``: hosts complete a step with numbers that are not finite as well, so that it can be
-        audited."""
+        """``twins``: the hosts that have a twin, which must finish each microbatch too. ``counts``: whether the results of a complete step
+        are accepted. ``audited``: hosts complete a step with non-finite numbers as well, so that it can be audited."""
         self.recipe = recipe
         self.window = window
         self.updating = tuple(v for v in network.vnodes if network.uses(v))
-        """VNodes in the order of ``nodes``, which is the order of the clipping sum."""
+        """The trained VNodes in the order of ``nodes``, which is the order of the clipping sum."""
         self.base_step = self.done_step = base_step
         self.times: dict[int, SegmentTime] = {}
         """Measured seconds by segment, for display."""
@@ -93,7 +90,7 @@ class StepMachine:
             for metric in self._metrics
             if metric.type == "activation_rms"
         }
-        """Number of elements in a step, per ``activation_rms``."""
+        """Number of activation elements in a step, per ``activation_rms`` metric."""
         self._of_weights = frozenset(m.name for m in self._metrics if m.name not in self._elements)
         self._open: dict[tuple[int, int], set[int]] = {}
         self._next = (base_step + 1, 0)
@@ -124,14 +121,14 @@ class StepMachine:
         return key
 
     def begin(self) -> int:
-        """Begin the next step, whose microbatches are not opened one by one, because any PNode may compute them."""
+        """Begins the next data-parallel step, whose microbatches are not opened one by one."""
         step, _ = self._next
         self._next = (step + 1, 0)
         self._step(step)
         return step
 
     def skip_to(self, step: int) -> None:
-        """A previous owner has done the steps up to this one. A later one that has begun goes on."""
+        """Skips the steps up to ``step``, which a previous owner has done. A later one that has begun continues."""
         self.base_step = self.done_step = step
         self._next = max(self._next, (step + 1, 0))
         self._steps = {number: known for number, known in self._steps.items() if number > step}
@@ -143,12 +140,11 @@ class StepMachine:
 
     @property
     def closed_step(self) -> int:
-        """Steps up to this one are done and have no open microbatches. A segment without parameters or with frozen ones may
-        still work on a step that is done."""
+        """Newest step that is done and has no open microbatches. A segment without trained parameters may still work on a done step."""
         return min([self.done_step, *(step - 1 for step, _ in self._open)])
 
     def still_open(self) -> list[tuple[int, int]]:
-        """(step, microbatch) that not every segment has finished, ascending."""
+        """The (step, microbatch) pairs that not every segment has finished, ascending."""
         return sorted(self._open)
 
     def _step(self, step: int) -> _StepReports:
@@ -161,7 +157,7 @@ class StepMachine:
     # --- reports --------------------------------------------------------------------------------------------
 
     def done(self, segment: int, step: int, microbatch: int, forward_s: float = 0.0, backward_s: float = 0.0) -> bool:
-        """A segment has finished a microbatch, in the given time. True = all segments have."""
+        """Records that a segment has finished a microbatch, in the given time. Returns whether all segments now have."""
         waiting = self._open.get((step, microbatch), set())
         key = segment, step, microbatch
         if segment in waiting or key in self._late:
@@ -175,11 +171,11 @@ class StepMachine:
         return self._closed(*key)
 
     def host(self, segment: int) -> PeerId | None:
-        """Who computes a segment; ``None`` = there is no such segment."""
+        """The PNode that computes a segment; ``None`` = there is no such segment."""
         return self._segments.get(segment)
 
     def mirrored(self, segment: int, step: int, microbatch: int) -> bool:
-        """The same for the twin of its host."""
+        """Records that the twin of a segment's host has finished a microbatch. Returns whether all segments and twins now have."""
         return self._closed(-1 - segment, step, microbatch)
 
     def _closed(self, part: int, step: int, microbatch: int) -> bool:
@@ -193,7 +189,7 @@ class StepMachine:
         return True
 
     def unmirror(self, host: PeerId, by: PeerId) -> None:
-        """A host has no twin any more. ``by``: the twin, if it has taken the host's place."""
+        """Stops waiting for a host's twin. ``by``: the twin, if it has taken the host's place."""
         for index in [index for index in self._mirrored if self._segments[index] == host]:
             self._mirrored.discard(index)
             self._segments[index] = by or host
@@ -236,19 +232,19 @@ class StepMachine:
                 known.not_finite.add(vnode)
 
     def metrics(self, step: int, values: Iterable[tuple[str, float]]) -> None:
-        """Metrics of gradients and weights, by name."""
+        """Records a step's metrics of gradients and weights, by name."""
         known = self._known(step)
         if known is not None:
             known.metrics.update({name: value for name, value in values if name in self._of_weights})
 
     def squares(self, step: int, microbatch: int, values: Iterable[tuple[str, float]]) -> None:
-        """Sums of squares of measured activations, by the metric's name."""
+        """Records a microbatch's sums of squares of activations, by the metric's name."""
         known = self._known(step)
         if known is not None and 0 <= microbatch < self.recipe.microbatches:
             known.squares_of.update({(name, microbatch): v for name, v in values if name in self._elements})
 
     def scaled(self, step: int, scale: float) -> None:
-        """The clipping factor, if it is not decided here."""
+        """Records a step's clipping factor that was computed elsewhere."""
         known = self._known(step)
         if known is not None:
             known.scale = scale
@@ -271,7 +267,7 @@ class StepMachine:
     # --- decisions ------------------------------------------------------------------------------------------
 
     def close(self, step: int) -> float | None:
-        """The clipping factor. It is returned once, when all summaries have arrived and are finite, or the step is audited."""
+        """Computes a step's clipping factor, once: when all gradient norms have arrived, and are finite or the step is audited."""
         known = self._known(step)
         if known is None or known.scale is not None or len(known.squares) < len(self.updating):
             return None
@@ -286,7 +282,7 @@ class StepMachine:
         return dict(self._steps[step].squares)
 
     def closed(self) -> list[tuple[int, float]]:
-        """Steps that have a factor and are not done. The factors are sent again to a host that comes back."""
+        """(step, clipping factor) of the closed steps that are not done. They are sent again to a host that comes back."""
         return [(t, s.scale) for t, s in sorted(self._steps.items()) if s.scale is not None]
 
     def not_finite(self, step: int) -> VNodeId | None:

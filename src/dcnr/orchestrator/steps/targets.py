@@ -18,22 +18,22 @@ from dcnr.session.dataset import IGNORED_TARGET, Manifest, Shard, shard_key
 from dcnr.session.record import Record
 
 CountKey = tuple[str, int, str]
-"""Column, ``ignore_index``, split."""
+"""Key of the counts of ignored targets: (column, ``ignore_index``, split)."""
 Ignored = Mapping[CountKey, bytes]
-"""Number of ignored positions in each row: uint32, little endian."""
+"""Number of ignored positions in each example: uint32, little endian."""
 
 _CODES = {"int64": "q", "uint16": "H", "uint32": "I"}
 """Format of target elements for ``struct``."""
 
 
 class Targets:
-    """Counts the valid targets of rows. ``ignored`` has the target columns that may contain ignored positions."""
+    """Counts the valid targets of examples. ``ignored`` covers the target columns that may contain ignored positions."""
 
     def __init__(self, ignored: Ignored) -> None:
         self._ignored = ignored
 
     def of(self, network: Network, split: str, rows: Sequence[int]) -> tuple[m.CostTargets, ...]:
-        """For each cost of ``network``, in order: the number of targets that are not ignored."""
+        """The number of targets that are not ignored in the examples ``rows``, for each cost of the model in order."""
         definition = network.definition
         return tuple(
             m.CostTargets(
@@ -50,11 +50,11 @@ class Targets:
 
 
 UNCOUNTED = Targets({})
-"""Of a session that this orchestrator has only read: :meth:`~dcnr.orchestrator.session.history.History.count_targets`."""
+"""Placeholder for a session that this orchestrator has only read, until ``History.count_targets`` replaces it."""
 
 
 def valid_targets_per_row(network: Network, manifest: Manifest, context: int) -> int:
-    """The valid targets per row, for a session's record; -1 = it differs by row, see :func:`load_targets`."""
+    """Number of valid targets per example, for a session's record; -1 = it varies, see :func:`load_targets`."""
     if any(_ignored_by(network, cost) != IGNORED_TARGET for cost in network.definition.costs):
         return -1
     return manifest.valid_targets_per_row(context)
@@ -68,17 +68,17 @@ def _ignored_by(network: Network, cost: CostSpec) -> int:
 
 
 class _Counter:
-    """Counts a value row by row in a column whose bytes arrive in pieces."""
+    """Counts a value per example in a column whose bytes arrive in pieces."""
 
     def __init__(self, value: int, elements: int, code: str, skipped: int) -> None:
-        """``elements`` per row; ``skipped`` elements come before the first row."""
+        """Each example has ``elements`` values; ``skipped`` values come before the first example."""
         self._value = value
         self._row = struct.Struct(f"<{elements}{code}")
         self._skipped = skipped * struct.calcsize(f"<{code}")
         self._rest = b""
 
     def add(self, data: bytes) -> bytes:
-        """The counts of the rows that are complete with this piece: uint32, little endian."""
+        """Consumes a piece, and returns the counts of the examples that it completes: uint32, little endian."""
         data, self._skipped = self._rest + data[self._skipped :], 0
         whole = len(data) // self._row.size * self._row.size
         self._rest = data[whole:]
@@ -87,7 +87,7 @@ class _Counter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ShardRead:
-    """A shard to read. ``counter``: the shard is a target column; ``None``: it has the dataset's own counts of -100."""
+    """A dataset shard to read: a target column that ``counter`` counts, or without one the dataset's own counts of -100."""
 
     part: CountKey
     shard: Shard

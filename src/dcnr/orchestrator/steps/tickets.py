@@ -26,9 +26,9 @@ def tickets(
     held: Mapping[VNodeId, tuple[tuple[m.Neighbour, ...], str]],
     shelf_token: str = "",
 ) -> m.Tickets:
-    """Make the ticket of ``peer``, a host or a twin, for the placement in ``state``. ``states``: the object of every VNode with parameters; ``None`` =
-    it is initialised from the seed. ``held``: PNodes that keep states which are not in the store, in the order in which they are asked, and
-    their token. ``shelf_token``: for what contributors and updaters send each other."""
+    """Builds the ticket of a host or twin for the placement in ``state``. ``states``: the object of every VNode with parameters; ``None`` =
+    initialized from the seed. ``held``: for states that are not in the store, their keepers in the order in which to ask, and the token.
+    ``shelf_token``: for the snapshot stores through which contributors and updaters exchange shards."""
     token = effects.token(f"objects/{id}/read")
     of = next((host for host, twin in state.standbys.items() if twin.peer == peer), peer)
     spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in state.placement.items()}

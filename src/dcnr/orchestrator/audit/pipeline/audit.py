@@ -1,4 +1,4 @@
-"""What is known about an interval of a session, and about the audit of one host in it."""
+"""The data classes of pipeline audits: an interval of steps, the audit of one host in it, and the finding of a wrong result."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from dcnr.trust.verdict import AuditorOutcome
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wrong:
-    """A proven wrong result, or one of two contradictory ones. ``base``: the kept state before the interval."""
+    """A proven wrong result, or one of two contradictory ones. ``base``: the restore point before the interval."""
 
     instance: Instance
     step: int
     base: RestorePoint
     reason: str
     peer: PeerId = PeerId("")
-    """Whose result it is; empty = unknown."""
+    """The PNode whose result is wrong; empty = unknown."""
     unproven: int = 0
     """The first step since which this PNode took part without an audit; 0 = none before the interval."""
     evidence: Sha256 = Sha256("")
@@ -34,49 +34,49 @@ class Wrong:
 
 @dataclass(slots=True, kw_only=True)
 class Interval:
-    """The steps from ``first`` to that of the state ``kept``, until they are settled."""
+    """The unit of auditing: the steps from ``first`` up to the restore point ``kept``, tracked until they are settled."""
 
     first: int
     base: RestorePoint
     """The state with which auditors begin, and to which the session returns if a result is wrong."""
     kept: RestorePoint
-    """The state after the last step."""
+    """The restore point after the interval's last step."""
     until: Instant
-    """Hosts that have not accounted for it by then withhold their receipts."""
+    """Deadline for the interval's receipts. Hosts that miss it count as withholding them."""
     state: SessionState
     hosts: Mapping[PeerId, m.Neighbour]
     step_s: float
-    """How long a step has taken on average."""
+    """Mean duration of a step."""
     filled_from: int = 0
-    """When it began, hosts still kept what they had received since this step."""
+    """Oldest step whose received tensors the hosts still kept when the interval began."""
     obstacle: str = ""
-    """Why it cannot be audited."""
+    """Why the interval cannot be audited; '' = it can."""
     waited_s: float = 0.0
-    """How long its audits have waited for free auditors."""
+    """How long the interval's audits have waited for free auditors."""
     receipts: dict[PeerId, dict[int, m.Signed]]
-    """Of the placement's hosts, by step."""
+    """Receipts of the placement's hosts, by host and step."""
     checked: dict[PeerId, Sha256] = field(default_factory=dict)
-    """The last receipt of each of them that was checked."""
+    """Hash of the last checked receipt of each host."""
     before: Mapping[PeerId, m.Signed] = field(default_factory=dict)
-    """Their receipts of the step before the interval, if it belongs to the placement."""
+    """The hosts' receipts of the step before the interval, if that belongs to the same placement."""
     withdrawn: bool = False
-    """Its steps are computed again, because a PNode was lost."""
+    """Whether a rollback repeats the interval's steps, because a PNode was lost."""
     wrong: Wrong | None = None
     answers: list[m.Signed] = field(default_factory=list)
-    """Of the auditors."""
+    """The last receipts that the auditors have signed."""
     evidence: dict[PeerId, Sha256] = field(default_factory=dict)
-    """Its id, for each PNode whose result was wrong."""
+    """Id of the stored evidence, for each PNode whose result was wrong."""
     results: dict[PeerId, tuple[str, tuple[PeerId, ...]]] = field(default_factory=dict)
-    """Of audits, with the auditors. Hosts that were not drawn are missing."""
+    """Audit result and auditors, by host. Hosts that were not drawn are missing."""
     not_shown: set[PeerId] = field(default_factory=set)
-    """Hosts that could not show how they had computed it."""
+    """Hosts that could not produce the inputs for an audit of the interval."""
     obstacles: dict[PeerId, str] = field(default_factory=dict)
     """Why hosts that were drawn could not be audited."""
     reporter: PeerId | None = None
-    """The host that has reported numbers which are not finite in the last step. Before that counts, others compute the interval again.
-    ``None`` = it ends with a kept state."""
+    """The host that has reported non-finite numbers in the last step. Before that counts, others recompute the interval. ``None`` = the
+    interval ends with a restore point."""
     confirmed: Callable[[bool], None] = lambda agreed: None
-    """Gets whether everybody has computed the same as the reporter. It is not called if somebody's result is wrong."""
+    """Callback with whether all auditors have reproduced the non-finite numbers. It is not called if somebody's result is wrong."""
 
     @property
     def instance(self) -> Instance:
@@ -89,30 +89,30 @@ class Interval:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receiver:
-    """Who has received a tensor of the audited PNode."""
+    """The PNode that has received a tensor from the audited one, for an audit across numeric classes."""
 
     host: m.Neighbour
     tolerance: Callable[[float], float]
-    """How far the auditor's may be from it, by the mean loss of the microbatch."""
+    """Returns the allowed deviation of the auditor's tensor, given the mean loss of the microbatch."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Audit:
-    """One host's part of an interval, and what auditors have found."""
+    """The audit of one host's stage in one interval, with the outcomes of its auditors so far."""
 
     interval: Interval
     host: m.Neighbour
     """The audited PNode, which keeps what it has received."""
     accounts: tuple[Account, ...]
-    """What it has signed, by step."""
+    """The parsed receipts of the audited PNode, by step."""
     receipts: Sequence[m.Signed]
-    """The same with its signatures."""
+    """The signed receipts from which ``accounts`` were parsed."""
     ticket: m.Tickets
-    """Its ticket, with the states before the first step."""
+    """The audited PNode's ticket, with the states before the first step."""
     segments: int
     microbatches: int
     token: str
-    """For what the audited PNode has received."""
+    """Access token for the tensors that the audited PNode has received."""
     took_s: float
     """How long the session has needed for these steps, by the clock of its owner. The audited PNode cannot shorten it."""
     draws: Sequence[Draw]
@@ -120,4 +120,4 @@ class Audit:
     across: Mapping[Way, Receiver] | None = None
     """The receivers of what the host has sent, if no PNode of its numeric class can audit it."""
     obstacle: str = ""
-    """Why it has ended without a result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""
+    """Why the audit has no result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""

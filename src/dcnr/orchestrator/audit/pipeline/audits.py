@@ -1,7 +1,6 @@
-"""The audits of one session: from the receipts of its hosts to what follows from a wrong result.
+"""The audits of one pipeline-parallel session: from the receipts of its hosts to the consequences of a wrong result.
 
-When all hosts have accounted for an interval, its receipts are stored. Only then is it drawn who is audited, and the audited part is
-computed again by another PNode.
+When all hosts have signed an interval, its receipts are stored. Only then does a draw pick the stages that others recompute.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_withheld,
 
 
 class Audits:
-    """See the module's docstring. Without a community there are no receipts, and nothing happens here."""
+    """Entry point of a pipeline-parallel session's audits. Without a community there are no receipts, and it does nothing."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -54,22 +53,22 @@ class Audits:
 
     @property
     def wanted(self) -> bool:
-        """Whether hosts are to give receipts."""
+        """Whether hosts must sign receipts."""
         return self._context.wanted
 
     @property
     def wrong(self) -> set[PeerId]:
-        """PNodes without which the session continues."""
+        """PNodes that the session excludes."""
         return self._findings.wrong
 
     @property
     def busy(self) -> bool:
-        """Whether an interval is not settled."""
+        """Whether any interval is not yet settled."""
         return bool(self._intervals.unsettled())
 
     def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
-        """A placement starts from a state. If its hosts were taken over, it is unknown what the previous owner has settled:
-        ``taken_over`` are the states from which steps can be computed again."""
+        """Called when a placement starts from ``start``. After a takeover, it is unknown what the previous owner has settled:
+        ``taken_over`` are then the restore points from which steps can be recomputed."""
         self._intervals.kept(start)  # The steps before it count, although their placement has ended.
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
@@ -78,25 +77,25 @@ class Audits:
                 self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
 
     def end(self) -> None:
-        """The session has ended, or another orchestrator owns it."""
+        """Cancels all audits, because the session has ended or another orchestrator owns it."""
         self._disagreements.end()
         self._intervals.end()
         self._auditors.stop(self._context.id)
 
-    # --- what hosts say -------------------------------------------------------------------------------------
+    # --- host reports ---------------------------------------------------------------------------------------
 
     def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.receipt_checks.Checks.closed`."""
+        """Records a step's clipping factor and gradient norms, which the receipts must match."""
         if self.wanted:
             self._checks.closed(step, scale, norms)
 
     def done(self, step: int, losses: Mapping[VNodeId, tuple[float, ...]]) -> None:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.receipt_checks.Checks.done`."""
+        """Records the reported losses of a finished step, which the receipts must match."""
         if self.wanted:
             self._checks.done(step, losses)
 
     def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.receipt`."""
+        """Handles a receipt of a host or twin, and returns it parsed; ``None`` = it is not needed, or malformed."""
         account = self._intervals.receipt(peer, message)
         if account is not None:
             for stored in self._intervals.stored_before(peer, message.step):
@@ -106,7 +105,7 @@ class Audits:
         return account
 
     def late_receipt(self, peer: PeerId, message: m.Receipt) -> None:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.late_receipt`."""
+        """Handles a receipt from a host of an earlier placement."""
         if self._intervals.late_receipt(peer, message):
             self._audit_next()
 
@@ -127,8 +126,7 @@ class Audits:
         return True
 
     def unusual(self, peer: PeerId, message: m.Unusual) -> None:
-        """Audit a host more often whose tensors have changed in an unusual way, and also the one that says so: who accuses others
-        without a reason is checked as much as they are."""
+        """Handles an anomaly report: raises the audit rate of the sender, and of the reporter too, to deter baseless accusations."""
         state, suspected = self._log.state, self._intervals.suspected
         hosts = {peer: peer for peer in state.spots().values()} | {
             spot.peer: host for host, spot in state.twins.items()
@@ -147,8 +145,7 @@ class Audits:
         self._effects.emit("suspected", self._context.id, data)
 
     def report(self, peer: PeerId, message: m.Message) -> bool:
-        """Handle the report that a tensor has arrived twice with different bytes; ``False`` = it is another one. Either who has sent it
-        lies or the PNode that says so."""
+        """Handles a report that a frame arrived twice with different bytes, so sender or reporter lies. ``False`` = another message."""
         if not self.wanted or not isinstance(message, m.TaskFailed) or message.cause != "divergence":
             return False
         state = self._log.state
@@ -161,7 +158,7 @@ class Audits:
         return True
 
     def audit_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.intervals.Intervals.add_not_finite`."""
+        """Has the steps up to one with non-finite numbers recomputed before ``reporter`` is believed. ``False`` = nobody can audit them."""
         return self._intervals.add_not_finite(step, reporter, confirmed)
 
     # --- an interval ----------------------------------------------------------------------------------------
@@ -184,7 +181,7 @@ class Audits:
         self._over(interval, signed)
 
     def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
-        """What the hosts have signed. Those whose receipts are invalid are left out."""
+        """Parses and checks the receipts of each host. Hosts whose receipts are invalid are left out."""
         segments = self._context.segments(interval.state)
         found: dict[PeerId, tuple[Account, ...]] = {}
         for peer, host in interval.hosts.items():
@@ -218,7 +215,7 @@ class Audits:
         accounts: Mapping[PeerId, tuple[Account, ...]],
         draws: Sequence[Draw],
     ) -> list[Audit]:
-        """The audits of those that were drawn; the last one comes first."""
+        """The audits of the hosts that were drawn, to be run from the end of the list."""
         audits, reporter = [], interval.reporter
         if reporter is not None:
             self._compare_with_report(interval, accounts, reporter)
@@ -244,7 +241,7 @@ class Audits:
     def _compare_with_report(
         self, interval: Interval, accounts: Mapping[PeerId, tuple[Account, ...]], reporter: PeerId
     ) -> None:
-        """A host that has reported numbers which are not finite must have signed them."""
+        """Convicts a host that has reported non-finite numbers although the receipts have only finite ones."""
         whole = accounts.keys() == interval.hosts.keys() and reporter in self._intervals.first_hosts
         if whole and self._checks.is_finite([found[-1] for found in accounts.values()]):
             interval.results[reporter] = WITHHELD, ()
@@ -260,7 +257,7 @@ class Audits:
             if self._effects.nodes.is_lost(peer, audit.host.incarnation):
                 result = UNAUDITED  # It was restarted, which is no fault.
         elif result == UNAUDITED and (without or is_withheld(outcomes)):
-            # Only one PNode could audit it, or only strangers, so it is unknown who is to blame.
+            # Only one PNode could audit it, or only untrusted ones, so it is unknown who is to blame.
             self._auditors.suspect(peer, *waited)
             if self._auditors.may_blame(peer, without):
                 interval.not_shown.add(peer)
@@ -308,7 +305,7 @@ class Audits:
         self._audit_next()
 
     def _works(self, interval: Interval, signed: IntervalReceipts) -> list[SettledWork]:
-        """What each host, and each twin that agreed with it, has done."""
+        """The ledger items of an interval: one for each host, and for each twin that agreed with it."""
         twins = {
             peer: auditors[0]
             for peer, (_, auditors) in interval.results.items()

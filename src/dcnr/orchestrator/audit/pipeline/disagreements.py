@@ -1,4 +1,4 @@
-"""What follows when a host and its twin have signed different results of a step. See :mod:`dcnr.orchestrator.audit.pipeline.twins`."""
+"""Resolves disagreements between a host and its twin (:mod:`dcnr.orchestrator.audit.pipeline.twins`)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from dcnr.trust.receipts import Account, ways
 from dcnr.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
 
 RETURNS = PeerId("")
-"""The session returns to a state before the step, or it has ended."""
+"""Result of :meth:`Disagreements.decide` that means: the session rolls back to before the step, or has ended."""
 
 
 class Disagreements:
-    """See the module's docstring."""
+    """Finds out whether a host or its twin is wrong, when they have signed different results of a step."""
 
     def __init__(
         self, context: Context, checks: Checks, findings: Findings, intervals: Intervals, verdicts: Verdicts
@@ -37,16 +37,16 @@ class Disagreements:
         self._intervals = intervals
         self._verdicts = verdicts
         self._placement = 0
-        """Counts placements. What was found about older ones is ignored."""
+        """Generation counter of placements, by which findings about older ones are ignored."""
         self._wake: Callable[[None], None] = _nothing
 
     def end(self) -> None:
-        """The placement has ended."""
+        """Abandons the pending decision, because the placement has ended."""
         self._placement += 1
         self.look_again()
 
     def look_again(self) -> None:
-        """Somebody has signed something, or the time for it is over."""
+        """Wakes the pending decision, because a receipt has arrived or the deadline for receipts has passed."""
         wake, self._wake = self._wake, _nothing
         wake(None)
 
@@ -54,9 +54,8 @@ class Disagreements:
         self._wake = then
 
     async def decide(self, host: PeerId, twin: PeerId, step: int, patience_s: float) -> PeerId:
-        """Return a twin that is wrong, without which the session continues, or :data:`RETURNS`.
-
-        ``patience_s``: how long others may take to sign what they have sent to the two."""
+        """Decides a disagreement about ``step``. Returns the twin, if it is wrong and the session continues without it, or :data:`RETURNS`.
+        ``patience_s``: how long other hosts may take to sign what they have sent to the two."""
         placement, until = self._placement, Instant(self._effects.awake + patience_s)
         self._effects.after(patience_s, self.look_again)
         while placement == self._placement:
@@ -67,7 +66,7 @@ class Disagreements:
         return RETURNS
 
     async def _decide(self, host: PeerId, twin: PeerId, step: int, *, is_last: bool) -> PeerId | None:
-        """``None`` = not yet. ``is_last``: whoever has not signed the step yet withholds its receipt."""
+        """One attempt of :meth:`decide`; ``None`` = receipts are missing. With ``is_last``, missing receipts count as withheld."""
         interval = self._intervals.up_to(step)
         ours = self._signed(interval, host, host)
         if not isinstance(ours, AuditorOutcome):
@@ -83,7 +82,7 @@ class Disagreements:
         return await self._compute_again(interval, ours, theirs)
 
     async def _compute_again(self, interval: Interval, ours: AuditorOutcome, theirs: AuditorOutcome) -> PeerId:
-        """Other PNodes compute the step that a host and its twin have computed from the same tensors."""
+        """Has other PNodes recompute a step for which a host and its twin had the same inputs."""
         auditors, host, twin, placement = self._auditors, ours.auditor, theirs.auditor, self._placement
         self._context.peer_snapshots.admit(host)
         signed = self._intervals.receipts_of(interval, (host, twin))
@@ -113,9 +112,8 @@ class Disagreements:
         return self._dismiss(interval, wrong, host, what)
 
     async def _ask_senders(self, interval: Interval, pair: Mapping[PeerId, Account], *, is_last: bool) -> PeerId | None:
-        """A host and its twin have received different tensors, so both may be honest. Who has sent them has signed what it sent.
-
-        ``pair``: the step of both, that of the host first. For the rest see :meth:`_decide`."""
+        """Checks the senders' receipts, because a host and its twin have received different tensors and so may both be honest. ``pair``:
+        the accounts of both for the step, the host's first. The result is as in :meth:`_decide`."""
         state, step, signed = interval.state, interval.kept.step, dict(pair)
         host, twin = pair
         segments = self._context.segments(state)
@@ -151,7 +149,7 @@ class Disagreements:
         return RETURNS
 
     def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> AuditorOutcome | PeerId:
-        """What a host or its twin has signed. If it is invalid, the session continues without the PNode: see :meth:`decide`."""
+        """The checked receipts of a host or its twin. If they are invalid, it is dismissed, and the result is as in :meth:`decide`."""
         state, signed = interval.state, self._intervals.receipts_of(interval, (peer,))
         spots = {spot.peer: spot for spot in (*state.placement.values(), *state.twins.values())}
         try:
@@ -164,7 +162,7 @@ class Disagreements:
         return AuditorOutcome(auditor=peer, accounts=tuple(accounts), receipts=tuple(signed.receipts[peer]))
 
     def _dismiss(self, interval: Interval, wrong: PeerId, host: PeerId, what: str) -> PeerId:
-        """Continue without a PNode. Others have only used its results if it is the host."""
+        """Excludes a wrong PNode. Only a host causes a rollback, because nobody has used a twin's results."""
         self._findings.wrong.add(wrong)
         if wrong != host:
             self._session.use_again_later()
@@ -174,7 +172,7 @@ class Disagreements:
         return RETURNS
 
     def _part(self, interval: Interval, host: PeerId, twin: PeerId, why: str) -> PeerId:
-        """Nobody can say which of the two is wrong."""
+        """Separates a host and its twin and rolls back, because nobody can say which of the two is wrong."""
         self._findings.part(host, twin)
         reason = f"PNodes {host[:12]} and {twin[:12]} disagree, and {why}"
         found = Wrong(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)

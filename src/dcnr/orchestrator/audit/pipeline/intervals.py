@@ -1,4 +1,4 @@
-"""The intervals of a session: which steps are audited together, and what hosts have signed of them."""
+"""Divides a session's steps into the intervals that are audited together, and collects the hosts' receipts for them."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from dcnr.trust.receipts import Account, ways
 from dcnr.trust.verdict import BEHIND, TRAFFIC
 
 WAITING_MOST = 2
-"""Intervals that wait for their audits. If auditors cannot keep up, the last one becomes longer, up to what hosts can keep of an interval.
-Further ones are not audited if the hosts have no space for them."""
+"""Number of intervals that may wait for their audits. If auditors cannot keep up, the last one grows, up to what hosts can keep of an
+interval. Further ones are not audited if the hosts have no space for them."""
 KEPT_INTERVALS = WAITING_MOST + 2
-"""Hosts keep what they have received in these intervals, in the one that is being audited, and in the current one."""
+"""Number of intervals whose received tensors a host keeps: the waiting ones, the one being audited, and the current one."""
 
 
 class Intervals:
-    """See the module's docstring. ``added`` is called when the next interval may be complete."""
+    """The queue of a session's unsettled intervals, with their receipts. ``added`` is called when the next may be complete."""
 
     def __init__(self, context: Context, checks: Checks, added: Callable[[], None]) -> None:
         self._context = context
@@ -38,38 +38,37 @@ class Intervals:
         self._checks = checks
         self._added = added
         self._commits: Sequence[RestorePoint] = ()
-        """States from before a takeover."""
+        """Restore points from before a takeover."""
         self._placed = context.log.state
-        """With the placement whose hosts give receipts."""
+        """Session state with the placement whose hosts sign receipts."""
         self.first_hosts: frozenset[PeerId] = frozenset()
-        """Its hosts when it began. Twins that have taken places since then have not reported everything about these."""
+        """The hosts at the start of the placement. Twins that have replaced hosts since then have not sent all their reports."""
         self._start = RestorePoint(step=0, states={})
         """The state from which the placement has started."""
         self._began_at = self._effects.awake
         self._step_bytes = 0
-        """The most that one of the hosts receives from others in a step."""
+        """Largest number of bytes that a host receives from others in a step."""
         self._filled_from: int | None = None
-        """Hosts kept what they had received since this step when the newest interval began; ``None`` = this orchestrator was not the
-        owner then."""
+        """Oldest step whose received tensors the hosts kept when the newest interval began; ``None`` = that was under another owner."""
         self.base: RestorePoint | None = None
-        """The newest kept state; ``None`` = nothing is audited."""
+        """The newest restore point, at which the next interval begins; ``None`` = nothing is audited."""
         self._receipts: dict[PeerId, dict[int, m.Signed]] = {}
         self._checked: dict[PeerId, Sha256] = {}
-        """The last receipt of each host that was checked."""
+        """Hash of the last checked receipt of each host."""
         self._stored: dict[tuple[PeerId, int], dict[VNodeId, m.Stored]] = {}
         """By host and step: states that were stored before the receipt for the step arrived."""
         self._states: tuple[PeerId, int, Mapping[VNodeId, Sha256]] = PeerId(""), 0, {}
-        """What a host has signed of its states after a step."""
+        """Cache of the last parsed receipt: host, step, and the hashes of its states after the step."""
         self.suspected: set[PeerId] = set()
-        """PNodes that were suspected since the newest kept state."""
+        """PNodes that have come under suspicion since the newest restore point."""
         self._waiting: deque[Interval] = deque()
         self.current: Interval | None = None
         """The interval that is being stored or audited."""
         self.ended = False
-        """Whether the session has, or another orchestrator owns it."""
+        """Whether the session has ended, or another orchestrator owns it."""
 
     def begin(self, start: RestorePoint, taken_over: Sequence[RestorePoint]) -> None:
-        """See :meth:`~dcnr.orchestrator.audit.pipeline.audits.Audits.began`."""
+        """Starts over for a placement that begins at ``start``. ``taken_over``: the known restore points, after a takeover."""
         self.ended = False
         self._start, self.base, self._receipts, self._checked = start, None if taken_over else start, {}, {}
         self._commits, self._placed, self._began_at = taken_over, self._log.state, self._effects.awake
@@ -88,14 +87,14 @@ class Intervals:
         self.base = None
         self._waiting.clear()
 
-    # --- kept states ----------------------------------------------------------------------------------------
+    # --- restore points -------------------------------------------------------------------------------------
 
     def unsettled(self) -> tuple[Interval, ...]:
-        """The oldest one first."""
+        """The intervals that are being audited or wait for it, oldest first."""
         return (*(() if self.current is None else (self.current,)), *self._waiting)
 
     def bases(self) -> list[RestorePoint]:
-        """States with which auditors may begin."""
+        """The restore points from which auditors may have to start."""
         newest = (self.base,) if self.base is not None and self._context.wanted else ()
         return [*(interval.base for interval in self.unsettled()), *newest]
 
@@ -109,7 +108,7 @@ class Intervals:
         }
 
     def kept(self, kept: RestorePoint) -> None:
-        """The state after a step is on two PNodes or in the store, and the step is done: an interval ends."""
+        """Ends the current interval at a new restore point: a complete peer snapshot or a commit."""
         if self._log.state.instance == self._placed.instance:
             self._placed = self._log.state  # A twin may have taken the place of a host.
         if self._placed.data_parallel:
@@ -150,8 +149,7 @@ class Intervals:
         )
 
     def add_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
-        """A step has numbers that are not finite, so all steps since the newest kept state are an interval. ``False`` = nobody can audit
-        it. For the others see :class:`~dcnr.orchestrator.audit.pipeline.audit.Interval`."""
+        """Queues the steps from the newest restore point to one with non-finite numbers as an interval. ``False`` = nobody can audit it."""
         spots = {spot.peer: spot for spot in self._log.state.placement.values()}
         if not self._context.wanted or self.base is None or any(peer not in self._effects.nodes for peer in spots):
             return False
@@ -174,8 +172,7 @@ class Intervals:
         return {peer: replace(neighbour(peer), incarnation=spot.incarnation) for peer, spot in sorted(spots.items())}
 
     def up_to(self, step: int) -> Interval:
-        """The steps since the newest kept state from before a step. After a takeover it is only the step itself, because older receipts may
-        be missing."""
+        """An ad hoc interval from the last restore point to ``step``. After a takeover it is only that step: receipts may be missing."""
         # The state of the step itself may be kept already, when what its host has signed of it arrives.
         older = [base for base in self.bases() if base.step < step]
         base = older[-1] if older else self.base or self._start
@@ -192,7 +189,7 @@ class Intervals:
         )
 
     def next(self) -> tuple[Interval, IntervalReceipts] | None:
-        """Begin with the next interval, if every host has accounted for it, or withholds its receipts."""
+        """Dequeues the next interval with its receipts, if every host has signed it or the deadline has passed."""
         if self.current is not None or not self._waiting:
             return None
         interval = self._waiting[0]
@@ -202,21 +199,20 @@ class Intervals:
         self.current = self._waiting.popleft()
         receipts = self.receipts_of(interval, complete)
         interval.before = _of_step(interval.receipts, interval.base.step)
-        # A commit may be complete much later than marks of later steps.
+        # A commit may be complete much later than peer snapshots of later steps.
         if interval.receipts is self._receipts and interval.reporter is None:
             self._forget(interval.kept.step, but=self._peer_snapshots.committing_step)
         return interval, receipts
 
     def settle(self, step: int, hosts: Collection[PeerId]) -> None:
-        """Nobody asks about the steps up to this one any more. Hosts then delete their older states, so no step after the target of a
-        rollback is settled."""
+        """Tells hosts that no audit needs the steps up to ``step``. They then delete older states, so it is capped at rollback targets."""
         step = min([step, *(target.step for target in self._context.session.rollback_targets())])
         self._checks.forget(until=step)
         for peer in sorted({*hosts, *(twin.peer for twin in self._log.state.standbys.values())}):
             self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.state.epoch, step=step))
 
     def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:
-        """After a takeover: the oldest state since which all hosts have repeated their receipts."""
+        """The oldest restore point since which all hosts have repeated their receipts, after a takeover."""
         for base in self._commits:
             steps = range(base.step + 1, until + 1)
             if steps and all(step in self._receipts.get(peer, ()) for peer in hosts for step in steps):
@@ -232,19 +228,18 @@ class Intervals:
     # --- space for what hosts have received -----------------------------------------------------------------
 
     def _unsettled_from(self, base: RestorePoint) -> int:
-        """The step since which hosts keep what they have received. ``base``: that of the newest interval."""
+        """Oldest step whose received tensors the hosts still keep. ``base``: the base of the newest interval."""
         return next((interval.base.step for interval in self.unsettled()), base.step)
 
     def _obstacle(self, interval: Interval, until: int) -> str:
-        """Why an interval that ends with this step cannot be audited: its hosts could not keep all that they had received; '' = they
-        could."""
+        """Why an interval that ends at ``until`` cannot be audited, for lack of space for received tensors; '' = it can."""
         if self._step_bytes * (until - interval.base.step) > self._kept_bytes:
             return TRAFFIC
         return BEHIND if self._step_bytes * (until - interval.filled_from) > KEPT_INTERVALS * self._kept_bytes else ""
 
     @property
     def _kept_bytes(self) -> int:
-        """What a host keeps of an interval."""
+        """Bytes of received tensors that a host may keep per interval."""
         return self._effects.limits.retained_bytes // KEPT_INTERVALS
 
     def is_full(self, step: int) -> bool:
@@ -255,7 +250,7 @@ class Intervals:
         return self._step_bytes * (step + 1 - after) > self._kept_bytes
 
     def _received_bytes(self) -> int:
-        """The most that one of the hosts receives from others in a step."""
+        """Largest number of bytes that a host receives from others in a step."""
         state, network = self._log.state, self._context.network
         segments = self._context.segments(state)
         received = (ways(peer, segments)[0] for peer in {*state.spots().values()})
@@ -265,11 +260,10 @@ class Intervals:
     # --- receipts -------------------------------------------------------------------------------------------
 
     def receipt(self, peer: PeerId, message: m.Receipt) -> Account | None:
-        """Keep what a host or a twin has signed, and return it; ``None`` = it is not needed, or malformed.
-
-        They repeat their receipts to a new owner, and on new links. The first one for a step counts."""
+        """Stores a receipt of a host or twin, and returns it parsed; ``None`` = it is not needed, or malformed. Receipts are repeated to a
+        new owner and on new links: the first one for a step counts."""
         settled = self._waiting[0].base if self._waiting else self.base
-        # That of the step before the oldest interval is evidence of the states from which the interval begins.
+        # The receipt of the step before the oldest interval is evidence of the states from which the interval begins.
         if not self._may_be(message.instance, message.step) or (settled is not None and message.step < settled.step):
             return None
         try:
@@ -281,8 +275,7 @@ class Intervals:
         return account
 
     def late_receipt(self, peer: PeerId, message: m.Receipt) -> bool:
-        """Keep what a host of an earlier placement has signed: the session may move before the last receipts arrive. ``False`` = it is not
-        needed."""
+        """Stores a receipt of an earlier placement, because a session may move before the last ones arrive. ``False`` = it is not needed."""
         for interval in self._waiting:
             if interval.instance == message.instance and peer in interval.hosts and message.step in interval.steps:
                 interval.receipts.setdefault(peer, {}).setdefault(message.step, message.receipt)
@@ -296,7 +289,7 @@ class Intervals:
         return current and (steps is None or step <= steps.next_step)
 
     def _forget(self, until: int, but: int = 0) -> None:
-        """Drop receipts before a step, except those of another one."""
+        """Drops the receipts of the steps before ``until``, except those of step ``but``."""
         for receipts in self._receipts.values():
             for step in [step for step in receipts if step < until and step != but]:
                 del receipts[step]

@@ -1,4 +1,4 @@
-"""What the receipts of a session must contain, as far as it follows from its record, its network, the log and the hosts' reports."""
+"""Consistency checks of receipts that need no recomputation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.trust.receipts import Account, ways
 
 
 class Checks:
-    """See the module's docstring."""
+    """Checks a session's receipts against its record, model, log, and the hosts' own reports."""
 
     def __init__(self, context: Context) -> None:
         self._network = context.network
@@ -24,18 +24,18 @@ class Checks:
         """By step: the clipping factor, and the squared norms of gradients from which it follows. Steps that a previous owner has
         closed are missing."""
         self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
-        """By step and cost, as in :class:`~dcnr.trust.receipts.Account`; of those that were done here."""
+        """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.Account`."""
 
     def closed(self, step: int, scale: float, norms: Mapping[VNodeId, float]) -> None:
-        """The hosts are given the clipping factor of a step. Receipts must contain it, and the norms from which it follows."""
+        """Records a step's clipping factor and the gradient norms from which it follows. Receipts must contain both."""
         self._closed[step] = scale, norms
 
     def done(self, step: int, losses: Mapping[VNodeId, tuple[float, ...]]) -> None:
-        """A step is done. Receipts must contain the losses of its microbatches, as they were reported."""
+        """Records the reported microbatch losses of a finished step. Receipts must contain them."""
         self._losses[step] = {cost: tuple(loss.hex() for loss in found) for cost, found in losses.items()}
 
     def forget(self, until: int = 0, after: float = inf) -> None:
-        """Nobody asks about the steps up to ``until`` any more. Those after ``after`` are computed again."""
+        """Drops what is recorded of the steps up to ``until``, which are settled, and after ``after``, which are rolled back."""
         self._losses = {step: losses for step, losses in self._losses.items() if until < step <= after}
         self._closed = {step: closed for step, closed in self._closed.items() if until < step <= after}
 
@@ -49,7 +49,7 @@ class Checks:
         updated = {v for v in states if self._network.uses(v)}
         costs = {self._network.definition.costs[c].node_id for s in segments if s.host == host for c in s.costs}
         microbatches, clipped = self._record().recipe.microbatches, self._record().recipe.clips_network
-        # Those before the first ones that arrive here are unknown: of a twin, or for a previous owner.
+        # The first receipt that arrives here may have an unknown predecessor: that of a twin, or one sent to a previous owner.
         if accounts[0].previous != interval.checked.get(peer, accounts[0].previous):
             raise ProtocolError(f"the receipt for step {accounts[0].step} does not follow the one before")
         for account in accounts:

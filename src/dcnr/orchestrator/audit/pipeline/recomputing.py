@@ -1,6 +1,6 @@
-"""One recomputation: an auditor computes a host's part of an interval again.
+"""One recomputation: an auditor replays a host's stage of an interval.
 
-The auditor gets the same things as the audited PNode did: the states before the first step, rows, clipping factors, and the tensors
+The auditor gets the same inputs as the audited PNode did: the states before the first step, examples, clipping factors, and the tensors
 that other PNodes had sent, which it reads from the audited one. It never learns what that one has claimed.
 """
 
@@ -21,11 +21,11 @@ from dcnr.trust.receipts import RECEIPT, Account
 from dcnr.trust.verdict import AuditorOutcome
 
 WINDOW = 2
-"""Microbatches that are open at the auditor: one is computed while the tensors of the next one are read."""
+"""Number of open microbatches at the auditor: one is computed while the tensors of the next one are read."""
 
 
 class Recomputation:
-    """See the module's docstring. ``then`` is called once, with the outcome."""
+    """Drives one auditor through a replay, as a temporary session. ``then`` is called once, with the outcome."""
 
     def __init__(
         self,
@@ -58,16 +58,16 @@ class Recomputation:
         self._doubted = doubted
         self._storing = doubted > 0
         self._stored: dict[Sha256, int] = {}
-        """What the auditor has stored, with its bytes."""
+        """Objects that the auditor has stored as evidence, with their sizes."""
         self._waits_for: set[Sha256] = set()
-        """What it is still storing when it has finished."""
+        """Evidence objects that must be stored before the outcome is reported."""
         self._outcome: AuditorOutcome | None = None
         self._began_at = self._heard_at = effects.awake
         effects.send(auditor, self._ticket())
         self._watch()
 
     def _ticket(self) -> m.Tickets:
-        """That of the audited PNode, which the auditor replaces. The names of the others only divide the network as before."""
+        """The audited PNode's ticket, rewritten for the auditor. The other hosts' names only serve to partition the model as before."""
         audit = self._audit
         return replace(
             audit.ticket,
@@ -109,11 +109,11 @@ class Recomputation:
 
     @property
     def session(self) -> SessionId:
-        """The audited one."""
+        """The audited session."""
         return self._audit.ticket.session
 
     def lost(self, reason: str) -> None:
-        """The auditor is gone, or the result is not wanted any more."""
+        """Ends the recomputation without a result: the auditor is gone or unusable, or the result is no longer needed."""
         self._end(AuditorOutcome(auditor=self.auditor, reason=reason))
 
     def _end(self, outcome: AuditorOutcome) -> None:
@@ -173,7 +173,7 @@ class Recomputation:
             self._heard_at = self._effects.awake
 
     def _progress(self) -> int:
-        """Grows with everything that the auditor has finished, but not for ever: who only repeats itself says nothing."""
+        """A bounded count of the auditor's finished work, for the timeout. Repeated messages do not raise it."""
         parts = sum(min(len(parts), self._audit.segments) for parts in self._parts.values())
         return self._opened + parts + len(self._accounts) + len(self._waits_for & self._stored.keys())
 
@@ -210,7 +210,7 @@ class Recomputation:
                 )
 
     def _receipt(self, receipt: m.Signed) -> None:
-        """The auditor has finished a step. Its receipts are the evidence, so they are checked like those of the audited PNode."""
+        """Handles the auditor's receipt for a step. It is evidence, so it is checked like those of the audited PNode."""
         audit = self._audit
         try:
             account = Account.from_bytes(receipt.body)
@@ -234,14 +234,14 @@ class Recomputation:
             self._computed()
 
     def _computed(self) -> None:
-        """The auditor has signed everything."""
+        """Called when the auditor has signed its last step, or the first that differs."""
         self._finish(self._result())
 
     def _result(self) -> AuditorOutcome:
         return AuditorOutcome(auditor=self.auditor, accounts=tuple(self._accounts), receipts=tuple(self._receipts))
 
     def _finish(self, outcome: AuditorOutcome) -> None:
-        """Report it when the evidence is stored."""
+        """Reports the outcome as soon as the evidence is stored."""
         self._outcome = outcome
         account = self._accounts[-1]
         # Also if the result is that of the host, because its twin may have another one.
@@ -252,14 +252,14 @@ class Recomputation:
     # --- evidence -------------------------------------------------------------------------------------------
 
     def _doubt(self) -> None:
-        """Let the auditor store what enters the doubted step."""
+        """Orders the auditor to store the inputs of the disputed step, as evidence."""
         if self._doubted:
             token = self._effects.token(f"objects/{self.id}/write")
             step = self._doubted - 1
             self._effects.send(self.auditor, m.SnapshotAt(session=self.id, epoch=Epoch(0), step=step, token=token))
 
     def _entered(self, account: Account) -> set[Sha256]:
-        """Everything that has entered a step, as far as the auditor stores it."""
+        """Hashes of all inputs of a step that the auditor stores as evidence."""
         entered = {sha256 for found in (account.received, account.rows) for s in found.values() for sha256 in s}
         if account.step == 1:
             return entered
@@ -272,7 +272,7 @@ class Recomputation:
             self._end(self._outcome)
 
     def _give_up_storing(self) -> None:
-        """The verdict does not depend on it."""
+        """Stops waiting for the upload of evidence, on which the verdict does not depend."""
         self._storing = False
         self._stored, self._waits_for = {}, set()
         self._end_if_stored()

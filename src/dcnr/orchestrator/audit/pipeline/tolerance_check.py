@@ -21,7 +21,7 @@ from dcnr.trust.verdict import AuditorOutcome
 
 
 class Comparison(Recomputation):
-    """See the module's docstring."""
+    """A recomputation on another numeric class, which compares tensors within a tolerance instead of comparing hashes."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class Comparison(Recomputation):
         """Comparisons without an answer. Only the first one was asked for, so that the auditor needs little memory."""
         self._deviations: list[m.Deviation] = []
         self._losses: dict[int, dict[VNodeId, float]] = {}
-        """By microbatch and cost."""
+        """The auditor's losses, by microbatch and cost."""
         super().__init__(
             effects=effects,
             audit=replace(audit, accounts=audit.accounts[:1]),
@@ -86,7 +86,7 @@ class Comparison(Recomputation):
         self._effects.send(self.auditor, self._left[0])
 
     def _compared(self, answer: m.Compared) -> None:
-        """Answers are repeated on new links."""
+        """Handles the answer to the pending ``Compare``, and sends the next. Duplicates, which come on new links, are ignored."""
         if self._over or not self._left:
             return
         asked = self._left[0]

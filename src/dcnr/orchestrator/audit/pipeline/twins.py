@@ -1,8 +1,8 @@
-"""Sessions whose parts are computed twice (``dcnr train --redundancy 2``).
+"""Redundant pipeline-parallel training, in which every stage is computed twice (``dcnr train --redundancy 2``).
 
-Every host of the placement has a *twin*: a PNode of another operator that gets the same tensors and computes the same, but sends
-nothing. A step counts when each host and its twin have signed the same results. If a host is lost, its twin sends what it has held
-back, and no step is computed again. If the two disagree, a third PNode decides.
+Every host of the placement has a *twin*: a PNode of another operator that gets the same tensors and computes the same, but sends nothing. A
+step counts when each host and its twin have signed the same results. If a host is lost, its twin sends what it has held back, and no step
+is computed again. If the two disagree, a third PNode decides.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerI
 
 
 class Twins:
-    """See the module's docstring. Without twins in the log it does nothing."""
+    """Compares the receipts of each host and its twin, and fails over between them. Without twins in the log it does nothing."""
 
     def __init__(self, context: Context, audits: Audits, hosting: Hosting) -> None:
         self._effects = context.effects
@@ -100,14 +100,14 @@ class Twins:
         return self._log.state.twins
 
     def begin(self, base_step: int) -> None:
-        """A placement starts."""
+        """Resets all comparisons for a placement that starts from ``base_step``."""
         self._flows.stop()
         self._accounts, self._deciding, self._replacing, self._waits = {}, False, set(), set()
         self._agreed = dict.fromkeys(self.pairs, base_step)
         self._agreed_at = dict.fromkeys(self.pairs, self._effects.now)
 
     def resume_from(self, done_step: int) -> None:
-        """The session was taken over. Hosts and twins repeat what they have signed of the steps that are not settled."""
+        """Resumes comparing after a takeover. Hosts and twins repeat their receipts of the steps that are not settled."""
         for host in self.pairs:
             first = min((step for peer, step in self._accounts if peer == host), default=done_step + 1)
             self._agreed[host] = max(self._agreed[host], min(done_step, first - 1))
@@ -132,7 +132,7 @@ class Twins:
     # --- reports --------------------------------------------------------------------------------------------
 
     def report(self, peer: PeerId, message: m.Message) -> bool:
-        """Handle a report of a twin; ``False`` = it is none."""
+        """Handles a report of a twin; ``False`` = ``peer`` is not a twin."""
         host = self.peers().get(peer)
         steps = self._session.steps
         if host is None:
@@ -146,7 +146,7 @@ class Twins:
         return True
 
     def receipt(self, peer: PeerId, step: int, account: Account) -> None:
-        """A host or a twin has signed what it has computed."""
+        """Records the receipt of a host or a twin, and compares it with its partner's."""
         host = self.peers().get(peer, peer)
         if host in self.pairs and step > self._agreed.get(host, 0):
             self._accounts.setdefault((host, step), {}).setdefault(peer, account)
@@ -174,7 +174,7 @@ class Twins:
             self._session.confirmed()
 
     async def _wait(self, host: PeerId, step: int) -> None:
-        """Only one of the two has signed a step. If the other one needs much longer, continue without it."""
+        """Waits for a pair's second receipt of a step, and drops the straggler if it takes much longer than the first."""
         await self._effects.pause(self._patience_s(host))
         self._waits.discard(host)
         if host not in self.pairs:
@@ -193,7 +193,7 @@ class Twins:
         return self._effects.limits.receipt_patience_s + 2 * took_s
 
     async def _decide(self, host: PeerId, twin: PeerId, step: int) -> None:
-        """The two have signed different results."""
+        """Resolves a step for which a host and its twin have signed different results."""
         self._effects.emit("twins_disagree", self._id, {"peer": host, "twin": twin, "step": step})
         wrong = await self._audits.decide(host, twin, step, self._patience_s(host))
         if wrong != RETURNS:
@@ -205,7 +205,7 @@ class Twins:
     # --- losses ---------------------------------------------------------------------------------------------
 
     def release_leaving(self) -> None:
-        """Let hosts and twins go that leave."""
+        """Drops the hosts and twins whose PNodes are leaving."""
         leaving = self._effects.nodes.is_leaving
         for host, spot in list(self.pairs.items()):
             if leaving(spot.peer):
@@ -229,7 +229,7 @@ class Twins:
         return True
 
     async def _replace(self, lost: PeerId, host: PeerId, by: PeerId) -> None:
-        """``by``: the twin that takes the place of ``host``; '' = the twin itself is lost."""
+        """Logs and announces the loss of one PNode of a pair. ``by``: the twin that replaces ``host``; '' = the twin itself is lost."""
         state = self._log.state
         everybody = {*state.spots().values(), *self.peers()} - {lost}
         await self._log.written(Kind.REPLACE, lambda index: {"lost": lost})

@@ -1,4 +1,4 @@
-"""Lets auditors compute a part of an interval again, one after another, until it is known whose result is right."""
+"""Has auditors recompute a host's stage of an interval, one after another, until it is known whose result is right."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from dcnr.trust.tolerance import tolerance
 from dcnr.trust.verdict import BUSY, GONE, NOBODY, OBSTACLES, UNAUDITED, UNDECIDED, UNTRUSTED, AuditorOutcome, verdict
 
 AUDITORS_MOST = 4
-"""After so many auditors that all disagree, an audit ends without a result."""
+"""Maximum number of auditors per audit. If they all disagree, it ends without a result."""
 
 
 class Verdicts:
-    """See the module's docstring."""
+    """Runs single audits of a session to their verdicts."""
 
     def __init__(self, context: Context, ended: Callable[[], bool]) -> None:
-        """``ended``: whether the session has."""
+        """``ended`` tells whether the session has ended."""
         self._context = context
         self._auditors = context.auditors
         self._ended = ended
@@ -42,12 +42,12 @@ class Verdicts:
         receipts: Sequence[m.Signed],
         draws: Sequence[Draw],
     ) -> Audit:
-        """Everything that auditors need for the part of a host."""
+        """Builds the audit of a host, with everything that auditors need to recompute its stage."""
         context, base = self._context, interval.base
         held = {}
         for vnode, keepers in base.keepers.items():
-            # The last one is the guard. It keeps states until it is told, but the host may delete its own earlier. The audited PNode is
-            # asked if nobody else has them. Whoever reads them checks their hashes.
+            # The last keeper is the replica holder. It keeps states until it is told, but the host may delete its own earlier. The audited
+            # PNode is asked if nobody else has them. Whoever reads them checks their hashes.
             others = [keeper for keeper in reversed(keepers) if keeper.peer != host.peer]
             own = [keeper for keeper in keepers if keeper.peer == host.peer]
             held[vnode] = tuple(keeper for keeper in (*others, *own) if keeper.addresses), context.peer_snapshots.token
@@ -88,10 +88,8 @@ class Verdicts:
     async def of_twins(
         self, audit: Audit, host: AuditorOutcome, twin: AuditorOutcome, is_pointless: Callable[[], bool]
     ) -> tuple[PeerId, PeerId]:
-        """A host and its twin have computed a step with different results: other PNodes compute it, until one agrees with either of the
-        two. Returns the PNode that is wrong and the one that has found it, or two empty ids if nobody could decide.
-
-        ``audit``: the part of the host, up to the step."""
+        """Breaks the tie between a host and its twin: others recompute the step of ``audit`` until one agrees with either of them. Returns
+        the PNode that is wrong and the auditor that found it, or two empty ids if nobody could decide."""
         doubted = audit.interval.kept.step
         while await self._auditors.ask(
             audit, self._wanted(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
@@ -117,7 +115,7 @@ class Verdicts:
         )
 
     def _undecided(self, audit: Audit, wanted: Wanted) -> str:
-        """Nobody else can audit the host."""
+        """Ends an audit without a result, because no further auditor is available, and records the obstacle."""
         peer, outcomes = audit.host.peer, audit.outcomes
         computed = [outcome.auditor for outcome in outcomes if outcome.accounts]
         untrusted = bool(computed) and not any(map(self._auditors.is_trusted, computed))
@@ -135,7 +133,7 @@ class Verdicts:
         return UNAUDITED
 
     def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, Receiver]:
-        """Who has received what a host has sent, as far as it can be compared with results of other numeric classes."""
+        """The receivers of a host's output tensors, for those tensors that can be compared across numeric classes."""
         segments = self._context.segments(interval.state)
         ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
         ends |= {(edge, Direction.BACKWARD): segment.host for segment in segments for edge in segment.out_edges}
