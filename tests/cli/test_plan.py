@@ -150,7 +150,7 @@ def test_a_plan_for_people(tmp_path: Path) -> None:
         ("- {name: a, memory: 1GiB, gflop: 5}", 2, "unknown key 'gflop'"),
         ("- {name: a, memory: much, gflops: 5}", 2, "a size is a number"),
         ("- {name: a, memory: 1GiB, gflops: 5}\n- {name: a, memory: 1GiB, gflops: 5}", 2, "used twice"),
-        ("- {name: a, memory: 1GiB, gflops: 5, threads: 0}", 2, "threads 0, expected a whole number above 0"),
+        ("- {name: a, memory: 1GiB, gflops: 5, threads: 0}", 2, "threads 0, expected an integer above 0"),
         ("- {name: a, memory: 1GiB, gflops: 5, link: slow}", 2, "a size is a number"),
         ("- {name: a, memory: 1GiB, gflops: 5, link: 0}", 2, "link 0, expected bytes per second"),
         ("- [", 2, "pnodes.yaml"),
@@ -331,7 +331,7 @@ def test_an_idle_pnode_is_explained_by_its_line(bytes_per_s: float, gflops: floa
     net.network.return_value = "", mlp(64, [64, 64, 64], 64).definition()
     places = (Location(vnode=VNodeId("x"), peer=PeerId("a")),)
     session = info(state="running", record=session_record(DatasetId("d" * 64), ""), placement=places)
-    assert ("the lines are too slow for session s" in _too_slow(net, idle, [session])) == slow
+    assert ("the connections are too slow for session s" in _too_slow(net, idle, [session])) == slow
 
 
 def test_an_idle_pnode_is_explained_by_the_sessions_that_wait() -> None:

@@ -74,7 +74,7 @@ def test_a_liar_is_found_and_anybody_can_check_it() -> None:
     assert town.told[-1].distrusted == (liar.peer,)
     nodes = town.ask(m.ListNodes())[0].nodes
     (reason,) = [node.quarantine for node in nodes if node.quarantine]
-    assert reason.startswith("its answer to a question was wrong")
+    assert reason.startswith("its response to an inference request was wrong")
     town.run_for(10.0)
     id, objects = found["evidence"], town.world.store.objects
     opened = open_sealed(objects[description_key(id)], community.verify)

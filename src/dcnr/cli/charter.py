@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client, state_folder
+from dcnr.cli.flags import headings
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.parsing import parse_names
 from dcnr.cli.show.charter import LISTS, charter_values, print_changes, print_charter, say_next
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import command, print_json, say, warn
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft
     from dcnr.trust.charter import Charter
 
-app = typer.Typer(help="The charter of a community: who governs it, and what may run.", no_args_is_help=True)
+app = typer.Typer(help="Show and change who governs a community and what may run.", no_args_is_help=True)
 
 
 Keys = list[str] | None
@@ -48,9 +50,8 @@ LimitOption = Annotated[
     typer.Option(
         "--limit",
         metavar="NAME=NUMBER",
-        help="Most parameters of a model, most unfinished sessions, most releases; as in validation=2500, the largest validation loss of a "
-        "promoted checkpoint, in thousandths; or, as in unvetted=30, the largest percentage of a session on PNodes that have not passed "
-        "enough audits. NAME=none removes a limit.",
+        help="An upper limit: parameters (of a model), sessions (unfinished), releases, validation (loss of a promoted checkpoint, in "
+        "thousandths), or unvetted (percentage of a session on PNodes that have not passed enough audits). NAME=none removes a limit.",
     ),
 ]
 
@@ -60,6 +61,13 @@ LimitOption = Annotated[
 
 @app.command("new")
 @command
+@headings(
+    {
+        "Community": "name open expires test",
+        "Roles": "governor threshold orchestrator producer operator",
+        "What may run": "only_model only_dataset limit",
+    }
+)
 def new(
     name: Annotated[str, typer.Option(help="Name of the community.")],
     governor: Annotated[Keys, typer.Option(metavar="KEY", help="Another governor. You are one yourself.")] = None,
@@ -92,8 +100,7 @@ def new(
     limit: LimitOption = None,
     expires: ExpiresOption = None,
     test: Annotated[
-        bool,
-        typer.Option("--test", help="Found a test network, where PNodes may give wrong results on purpose."),
+        bool, typer.Option("--test", help="Found a test network, where PNodes may give wrong results on purpose.")
     ] = False,
     output: OutputOption = None,
 ) -> None:
@@ -133,6 +140,14 @@ def new(
 
 @app.command("propose")
 @command
+@headings(
+    {
+        "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
+        "add_operator remove_operator",
+        "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
+        "Community": "name open closed expires end_test",
+    }
+)
 def propose(
     file: Annotated[
         Path | None, typer.Argument(help="The charter file to change. Default: the charter of the running network.")
@@ -396,8 +411,8 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
     """Parses the keys or ids of a repeatable, comma-separated option. Raises :class:`UsageError`."""
     from dcnr.trust.charter import is_id
 
-    found = [one.strip().lower() for text in given or () for one in text.split(",") if one.strip()]
-    for one in found:
+    ids = [one for text in given or () for one in parse_names(text.lower())]
+    for one in ids:
         if not is_id(one):
             where = "`dcnr model list --json` and `dcnr data list --json` print ids"
             if option.endswith(("governor", "producer", "operator")):
@@ -405,7 +420,7 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
             elif option.endswith("orchestrator"):
                 where = "`dcnr identity show --home FOLDER` prints that of an orchestrator"
             raise UsageError(f"{option}: expected 64 hexadecimal characters, found {one!r}: {where}")
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(ids))
 
 
 def _with(first: tuple[str, ...], others: tuple[str, ...]) -> tuple[str, ...]:
@@ -432,17 +447,17 @@ def _limited(old: Mapping[str, int], given: list[str] | None) -> dict[str, int]:
     """Returns the charter's limits updated with the values of ``--limit``. Raises :class:`UsageError`."""
     from dcnr.trust.charter import LIMITS
 
-    found = dict(old)
+    limits = dict(old)
     for text in (part for one in given or () for part in one.split(",")):
         name, _, number = text.partition("=")
         if name not in LIMITS or not (number == "none" or (number.isascii() and number.isdecimal())):
             raise UsageError(f"--limit takes {' or '.join(f'{known}=NUMBER' for known in LIMITS)}, found {text!r}")
         if name == "unvetted" and number != "none" and int(number) > 100:
             raise UsageError(f"--limit unvetted takes a percentage from 0 to 100, found {number}")
-        found.pop(name, None)
+        limits.pop(name, None)
         if number != "none":
-            found[name] = int(number)
-    return found
+            limits[name] = int(number)
+    return limits
 
 
 def _expiry(text: str | None) -> int | None:

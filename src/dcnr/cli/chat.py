@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import find_network, state_folder, up_note
+from dcnr.cli.flags import headings
+from dcnr.cli.generate import sampling_option
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import NetworkOption, YesOption
 from dcnr.cli.show.output import command, warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
-from dcnr.protocol.inference import RANGES
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import ChatSettings, Conversation
@@ -30,6 +31,7 @@ MEMORY_SHARE = 0.75
 
 
 @command
+@headings({"Sampling (default: the model's own settings)": "temperature top_p top_k min_p repetition_penalty"})
 def chat(
     name: Annotated[
         str,
@@ -39,55 +41,22 @@ def chat(
             f"or else {DEFAULT}.",
         ),
     ] = "",
-    system: Annotated[str, typer.Option(help="Instructions for the model, before the first message.")] = "",
-    temperature: Annotated[
-        float | None,
-        typer.Option(
-            min=RANGES["temperature"].least,
-            max=RANGES["temperature"].most,
-            help="0 always takes the most likely token. Default for this and the next four: the model's own.",
-        ),
-    ] = None,
-    top_p: Annotated[
-        float | None,
-        typer.Option(
-            min=RANGES["top_p"].least,
-            max=RANGES["top_p"].most,
-            help="Sample from the most likely tokens with this total probability.",
-        ),
-    ] = None,
-    top_k: Annotated[
-        int | None,
-        typer.Option(
-            min=RANGES["top_k"].least,
-            max=RANGES["top_k"].most,
-            help="Sample from so many most likely tokens; 0 = all.",
-        ),
-    ] = None,
-    min_p: Annotated[
-        float | None,
-        typer.Option(
-            min=RANGES["min_p"].least,
-            max=RANGES["min_p"].most,
-            help="Leave out tokens with less than this share of the most likely one's probability.",
-        ),
-    ] = None,
-    repetition_penalty: Annotated[
-        float | None,
-        typer.Option(
-            min=RANGES["repetition_penalty"].least,
-            max=RANGES["repetition_penalty"].most,
-            help="Above 1, tokens that have occurred become less likely.",
-        ),
-    ] = None,
-    max_tokens: Annotated[int, typer.Option(min=1, max=LIMITS.whole_number, help="Longest answer.")] = 2048,
+    system: Annotated[str, typer.Option(help="System prompt: instructions for the model.")] = "",
+    temperature: Annotated[float | None, sampling_option("temperature")] = None,
+    top_p: Annotated[float | None, sampling_option("top_p")] = None,
+    top_k: Annotated[int | None, sampling_option("top_k")] = None,
+    min_p: Annotated[float | None, sampling_option("min_p")] = None,
+    repetition_penalty: Annotated[float | None, sampling_option("repetition_penalty")] = None,
+    max_tokens: Annotated[
+        int, typer.Option(min=1, max=LIMITS.whole_number, help="Maximum tokens per response.")
+    ] = 2048,
     seed: Annotated[
         int | None,
-        typer.Option(min=0, max=LIMITS.whole_number, help="The same seed gives the same answers. Default: a new one."),
+        typer.Option(
+            min=0, max=LIMITS.whole_number, help="The same seed gives the same responses. Default: a new one."
+        ),
     ] = None,
-    think: Annotated[
-        bool, typer.Option("--think", help="Let models think before they answer, if they can do both.")
-    ] = False,
+    think: Annotated[bool, typer.Option("--think", help="Turn on thinking mode, if the model has one.")] = False,
     yes: YesOption = False,
     network: NetworkOption = None,
 ) -> None:
@@ -95,7 +64,7 @@ def chat(
 
     Ctrl-C stops a response, Ctrl-D ends. From a pipe, each line is a message.
     """
-    given = {
+    sampling = {
         "temperature": temperature,
         "top_p": top_p,
         "top_k": top_k,
@@ -109,18 +78,18 @@ def chat(
 
         with connect(address) as net:
             target = with_hub(net, name or _default_model(net), yes, CONTEXT)
-        wishes = ChatSettings(
+        settings = ChatSettings(
             system=system,
             max_tokens=max_tokens,
-            sampling={setting: value for setting, value in given.items() if value is not None},
+            sampling={setting: value for setting, value in sampling.items() if value is not None},
             seed=seed,
             think=think,
         )
-        with _conversation(address, target, wishes) as (loop, conversation):
+        with _conversation(address, target, settings) as (loop, conversation):
             if not loop.run(conversation.model()).chat_template:
                 warn(f"{target} has no chat template, so it was probably not trained for conversations")
             if sys.stdin.isatty():
-                warn(f"talking to {target}: Ctrl-C stops an answer, Ctrl-D ends")
+                warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends")
             Terminal(loop, conversation).talk()
 
 
@@ -153,7 +122,7 @@ def _default_model(net: Client) -> str:
 
 
 @contextmanager
-def _conversation(address: str, target: str, wishes: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
+def _conversation(address: str, target: str, settings: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
     from dcnr.cli.conversation import Conversation
     from dcnr.client.blocking import LoopThread
     from dcnr.gateway.chat.templates import ChatTemplates
@@ -166,7 +135,7 @@ def _conversation(address: str, target: str, wishes: ChatSettings) -> Iterator[t
         client = await stack.enter_async_context(connect_async(address))
         templates = await stack.enter_async_context(ChatTemplates())
         models = await stack.enter_async_context(TextModels(client, templates, warn=warn))
-        return Conversation(models, target, wishes)
+        return Conversation(models, target, settings)
 
     try:
         yield loop, loop.run(begin())

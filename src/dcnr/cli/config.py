@@ -13,7 +13,7 @@ from dcnr.cli.options import JsonOption
 from dcnr.cli.show.output import command, print_json, print_table
 from dcnr.errors import UsageError
 
-app = typer.Typer(help="Show which values the options of commands have, and why.", no_args_is_help=True)
+app = typer.Typer(help="Show the values of options, and where they come from.", no_args_is_help=True)
 
 
 @app.command("show", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})

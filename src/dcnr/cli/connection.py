@@ -97,7 +97,7 @@ def _file() -> Path:
 
 
 def _record(*own: UpNote) -> None:
-    """Write the note of this process, or none, and those of the other running networks."""
+    """Rewrites the file of running networks under a lock, replacing this process's note with ``own``, or removing it."""
     from dcnr.runtime.durable import lock
 
     path = _file()

@@ -33,14 +33,14 @@ class ChatSettings:
 class Conversation:
     """Chat history with the model ``name`` in ``network``. The model's weights may change between two messages."""
 
-    def __init__(self, network: Network, name: str, wishes: ChatSettings) -> None:
-        self.said: list[tuple[str, str]] = []
+    def __init__(self, network: Network, name: str, settings: ChatSettings) -> None:
+        self.history: list[tuple[str, str]] = []
         """Pairs of user message and response. A response that was stopped is kept as far as it was generated."""
         self.forgotten = 0
         """Number of old exchanges that were dropped to fit the context length."""
         self._network = network
         self._name = name
-        self._wishes = wishes
+        self._settings = settings
 
     async def model(self) -> Model:
         """Looks up the model. Raises :class:`~dcnr.errors.UnknownName`, or :class:`~dcnr.errors.InvalidData` if it reads no text."""
@@ -52,13 +52,13 @@ class Conversation:
         Raises :class:`~dcnr.errors.UsageError` if the message is too long or the chat template refuses it, and
         :class:`~dcnr.errors.Unavailable`.
         """
-        model, wishes = await self.model(), self._wishes
-        prompt = await self._fitting(model, question)
+        model, settings = await self.model(), self._settings
+        prompt = await self._fitting_prompt(model, question)
         asked = Question(
             prompt=prompt.tokens,
-            max_tokens=min(wishes.max_tokens, model.context - len(prompt.tokens)),
-            sampling=replace(own_sampling({**FALLBACK_SAMPLING, **model.generation}), **wishes.sampling),
-            seed=wishes.seed,
+            max_tokens=min(settings.max_tokens, model.context - len(prompt.tokens)),
+            sampling=replace(own_sampling({**FALLBACK_SAMPLING, **model.generation}), **settings.sampling),
+            seed=settings.seed,
             stop=prompt.stop,
             begins=True,
         )
@@ -70,16 +70,16 @@ class Conversation:
                     yield part
         finally:
             if text.strip():
-                self.said.append((question, text.strip()))
+                self.history.append((question, text.strip()))
 
-    async def _fitting(self, model: Model, question: str) -> Prompt:
+    async def _fitting_prompt(self, model: Model, question: str) -> Prompt:
         """Builds the prompt, dropping the oldest exchanges if it would leave too little of the context for the response."""
-        room = model.context - min(self._wishes.max_tokens, model.context // 4)
+        room = model.context - min(self._settings.max_tokens, model.context // 4)
         prompt = await self._prompt(model, question)
         if len(prompt.tokens) > room:
             # Dropping messages invalidates the prefix cache, so drop many at once instead of a few each time.
-            while self.said and len(prompt.tokens) > room // 2:
-                del self.said[0]
+            while self.history and len(prompt.tokens) > room // 2:
+                del self.history[0]
                 self.forgotten += 1
                 prompt = await self._prompt(model, question)
         if len(prompt.tokens) >= model.context:
@@ -90,9 +90,9 @@ class Conversation:
 
     async def _prompt(self, model: Model, question: str) -> Prompt:
         messages: list[Mapping[str, Any]] = []
-        if self._wishes.system:
-            messages.append({"role": "system", "content": self._wishes.system})
-        for asked, answered in self.said:
+        if self._settings.system:
+            messages.append({"role": "system", "content": self._settings.system})
+        for asked, answered in self.history:
             messages += [{"role": "user", "content": asked}, {"role": "assistant", "content": answered}]
         messages.append({"role": "user", "content": question})
-        return await model.conversation(messages, {"enable_thinking": self._wishes.think})
+        return await model.conversation(messages, {"enable_thinking": self._settings.think})

@@ -8,9 +8,10 @@ from typing import Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.flags import headings
 from dcnr.cli.options import ClassesOption, DataFromOption, JsonOption, NetworkOption, SkipOption
 from dcnr.cli.parsing import parse_columns, parse_names
-from dcnr.cli.show.output import command, number, print_fields, print_json, print_table, say, size, warn
+from dcnr.cli.show.output import command, number, print_fields, print_json, print_result, print_table, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
@@ -25,6 +26,13 @@ app = typer.Typer(
 
 @app.command("add")
 @command
+@headings(
+    {
+        "Dataset": "name split like data_from",
+        "Text": "tokenizer text_field invalid_utf8 lossy skip_unreadable dask",
+        "Tables and arrays": "only without column classes dtype missing copy",
+    }
+)
 def add(
     paths: Annotated[
         list[str],
@@ -47,7 +55,7 @@ def add(
         str,
         typer.Option(
             metavar="COLUMN=DTYPE,...",
-            help="Convert columns to float32, float64 or int64, as in x=float32. Default: whole numbers in a csv are int64.",
+            help="Convert columns to float32, float64 or int64, as in x=float32. Default: integers in a csv are int64.",
         ),
     ] = "",
     classes: ClassesOption = "",
@@ -64,23 +72,22 @@ def add(
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
-            help="Make a column of others: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            help="Combine columns into one: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
         ),
     ] = None,
     text_field: Annotated[
-        str,
-        typer.Option(metavar="NAME", help="The field of jsonl and parquet files with the text. Default: text."),
+        str, typer.Option(metavar="NAME", help="The field of jsonl and parquet files with the text. Default: text.")
     ] = "",
     lossy: Annotated[
         bool, typer.Option("--lossy", help="Accept a tokenizer file that does not reproduce the text exactly.")
     ] = False,
     skip_unreadable: SkipOption = False,
     dask: Annotated[
-        str,
-        typer.Option(metavar="ADDRESS", help="Encode text on the workers of the Dask scheduler at this address."),
+        str, typer.Option(metavar="ADDRESS", help="Encode text on the workers of the Dask scheduler at this address.")
     ] = "",
     copy: Annotated[
-        bool, typer.Option("--copy", help="Copy the rows of tables on other servers, which otherwise stay there.")
+        bool,
+        typer.Option("--copy", help="Copy remote tables into the store; by default they are read from their server."),
     ] = False,
     like: Annotated[
         str,
@@ -125,29 +132,26 @@ def add(
         replaced = Manifest.from_bytes(net.dataset(dataset)[1]).replaced
     if replaced:
         warn(f"replaced {replaced} invalid UTF-8 sequences by U+FFFD")
-    if json:
-        print_json({"dataset": dataset, "replaced": replaced})
-    else:
-        say(dataset)
+    print_result(json, {"dataset": dataset, "replaced": replaced}, dataset)
 
 
-def print_understood(found: Mapping[str, str]) -> None:
+def print_understood(fields: Mapping[str, str]) -> None:
     """Prints a summary of a dataset or model on standard error, one field per line."""
-    width = max(map(len, found), default=0)
-    for name, value in found.items():
+    width = max(map(len, fields), default=0)
+    for name, value in fields.items():
         warn(f"{name.ljust(width)}  {value}")
 
 
 def _dtypes(text: str) -> dict[str, str]:
     """Parses ``--dtype COLUMN=DTYPE,...``. Raises :class:`UsageError`."""
-    found: dict[str, str] = {}
+    dtypes: dict[str, str] = {}
     for part in filter(None, text.split(",")):
         # The name of a column may contain an equals sign; a dtype does not.
         column, _, dtype = part.strip().rpartition("=")
         if not column:
             raise UsageError(f"--dtype {text}: found {part!r}, expected COLUMN=DTYPE, as in x=float32")
-        found[column] = dtype
-    return found
+        dtypes[column] = dtype
+    return dtypes
 
 
 def _facts(dataset: str, data: bytes) -> dict[str, Any]:
@@ -268,7 +272,4 @@ def delete(
     """Delete a dataset and its files in the store. Refused while an unfinished session uses it."""
     with open_client(network) as net:
         dataset = net.delete_data(name)
-    if json:
-        print_json({"deleted": dataset})
-    else:
-        say(f"deleted {dataset}")
+    print_result(json, {"deleted": dataset}, f"deleted {dataset}")

@@ -48,16 +48,18 @@ def explain(
         nodes = [info for info in every if len(subject) >= 4 and info.descriptor.peer.startswith(subject)]
         named = [info for info in every if name_of(info) == subject]
         try:
-            found = _explain_pnode(net, nodes[0]) if len(nodes) == 1 else _explain_in_session(net, session, subject)
+            explanation = (
+                _explain_pnode(net, nodes[0]) if len(nodes) == 1 else _explain_in_session(net, session, subject)
+            )
         except UnknownName:  # Names of machines come last, because they can be anything.
             if len(named) != 1:
                 raise
-            found = _explain_pnode(net, named[0])
+            explanation = _explain_pnode(net, named[0])
     if json:
-        print_json(found)
+        print_json(explanation)
     else:
         names = Names(every, ids=Verbose.on)
-        fields = {name: value for name, value in found.items() if value not in ("", None, [])}
+        fields = {name: value for name, value in explanation.items() if value not in ("", None, [])}
         if not Verbose.on:
             fields.pop("since_log_entry", None)
         print_fields(
@@ -134,18 +136,18 @@ def _expected(
     if not spots or not {c.peer for c in candidates}.issuperset(spots.values()):
         return {}
     recipe, (written, run) = Record.from_bytes(info.record).recipe, _models(net, info)
-    found = forecast(run, recipe, spots, predicted(placement_problem(written, run, recipe, candidates), spots))
+    prediction = forecast(run, recipe, spots, predicted(placement_problem(written, run, recipe, candidates), spots))
     # The measurements belong to the newest placement.
     measured = info.measured if spots == {place.vnode: place.peer for place in info.placement} else ()
-    for stage in found["stages"]:
+    for stage in prediction["stages"]:
         times = [time.forward_s + time.backward_s for time in measured if time.peer == stage["pnode"]]
         if times:
             stage["measured_s"] = sum(times)
     return {
-        "predicted_step_s": found["step_s"],
-        "bubble": found["bubble"],
-        "stages": [stage for stage in found["stages"] if peer in (None, stage["pnode"])],
-        "links": [link for link in found["links"] if peer in (None, link["from"], link["to"])],
+        "predicted_step_s": prediction["step_s"],
+        "bubble": prediction["bubble"],
+        "stages": [stage for stage in prediction["stages"] if peer in (None, stage["pnode"])],
+        "links": [link for link in prediction["links"] if peer in (None, link["from"], link["to"])],
     }
 
 
@@ -160,10 +162,10 @@ def _events(net: Client, *kinds: str) -> Events:
 def _placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     """Placements of a session, oldest first, from the orchestrator's events, or from the log if these lack the current one,
     because the orchestrator has restarted or another one placed the session."""
-    found = [data for record, data in _events(net, "placed") if record.session == info.session]
+    placements = [data for record, data in _events(net, "placed") if record.session == info.session]
     return (
-        found
-        if found and found[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement}
+        placements
+        if placements and placements[-1]["vnodes"] == {p.vnode: p.peer for p in info.placement}
         else _logged_placements(net, info)
     )
 
@@ -173,12 +175,12 @@ def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
     log takes seconds."""
     from dcnr.session.log import PLACING, Entry, Spot
 
-    found = []
+    placements = []
     for entry in map(Entry.from_bytes, net.session(info.session).files().entries):
         if entry.kind in PLACING:
             folded, why = entry.body["folded"], entry.body.get("why", {})
             vnodes = {vnode: Spot.from_json(spot).peer for vnode, spot in folded["placement"].items()}
-            found.append(
+            placements.append(
                 {
                     "index": entry.index,
                     "base_step": folded["base"][0],
@@ -186,7 +188,7 @@ def _logged_placements(net: Client, info: SessionInfo) -> list[dict[str, Any]]:
                     "why": {vnode: why[peer] for vnode, peer in vnodes.items() if peer in why},
                 }
             )
-    return found
+    return placements
 
 
 def _why(placing: Mapping[str, Any], vnode: str) -> str:
@@ -217,7 +219,7 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
             return {"vnode": vnode, "computed_inside": inside, "session": info.session, "pnode": "", "why": why}
     placings = _placements(net, info)
     last, hosts = placings[-1], [placing["vnodes"].get(vnode) for placing in placings]
-    found = {
+    explanation = {
         "vnode": vnode,
         "computed_inside": inside,
         "session": info.session,
@@ -229,8 +231,8 @@ def _explain_vnode(net: Client, info: SessionInfo, name: str) -> dict[str, Any]:
     }
     if info.state == "waiting":
         # Its previous place does not say where it will be.
-        return found | {"pnode": "", "was_on": held[vnode], "why": _waits(info)}
-    return found | _expected(net, info, held, held[vnode])
+        return explanation | {"pnode": "", "was_on": held[vnode], "why": _waits(info)}
+    return explanation | _expected(net, info, held, held[vnode])
 
 
 def _waits(info: SessionInfo) -> str:
@@ -276,12 +278,12 @@ def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> s
     from dcnr.session.record import Record
 
     def uses(problem: Problem) -> bool:
-        answer = solve(problem)
-        return not isinstance(answer, str) and info.descriptor.peer in answer.stages
+        solution = solve(problem)
+        return not isinstance(solution, str) and info.descriptor.peer in solution.stages
 
     if not info.upload_source or unfit_reason(info):
         return ""
-    nodes, found = [node for node in net.nodes() if not unfit_reason(node)], []
+    nodes, reasons = [node for node in net.nodes() if not unfit_reason(node)], []
     for run in sessions:
         if run.state != "running":
             continue
@@ -294,10 +296,10 @@ def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> s
         problem = placement_problem(*_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers))
         local = tuple(replace(one, link_bytes_per_s=LINK_BYTES_PER_S) for one in problem.candidates)
         if uses(replace(problem, candidates=local)) and not uses(problem):
-            found.append(
-                f"the lines are too slow for session {run.session[:8]}: sending tensors would cost more time than this PNode saves"
+            reasons.append(
+                f"the connections are too slow for session {run.session[:8]}: sending tensors would cost more time than this PNode saves"
             )
-    return "; ".join(found)
+    return "; ".join(reasons)
 
 
 def _idle(info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:

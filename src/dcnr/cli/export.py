@@ -15,7 +15,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import command, print_json, say, size
+from dcnr.cli.show.output import command, print_result, size
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 
@@ -69,12 +69,11 @@ def export(
         weights = net.weights(name)
         dtype = write_weights(file, weights, progress)
     written = file.stat().st_size
-    if json:
-        print_json(
-            {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": written}
-        )
-    else:
-        say(f"{file}: {_named(weights)}, {size(written)} in {dtype}")
+    print_result(
+        json,
+        {"file": str(file), "name": weights.name, "step": weights.step, "dtype": dtype, "size_bytes": written},
+        f"{file}: {_named(weights)}, {size(written)} in {dtype}",
+    )
 
 
 def write_weights(file: Path, weights: Weights, progress: Progress | None = None) -> str:
@@ -136,10 +135,11 @@ def export_hf(
         weights = net.weights(name)
         dtype = save_pretrained(weights, fresh, progress)
         files = {path.name: path.stat().st_size for path in sorted(fresh.iterdir())}
-    if json:
-        print_json({"folder": str(folder), "name": weights.name, "step": weights.step, "dtype": dtype, "files": files})
-    else:
-        say(f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}")
+    print_result(
+        json,
+        {"folder": str(folder), "name": weights.name, "step": weights.step, "dtype": dtype, "files": files},
+        f"{folder}: {_named(weights)}, {size(sum(files.values()))} in {dtype}",
+    )
 
 
 def _named(weights: Weights) -> str:

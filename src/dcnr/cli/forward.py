@@ -35,7 +35,7 @@ def forward(
         Path,
         typer.Option(
             metavar="FILE",
-            help="npz file with an array [rows, ...] for every input of the model, by its name, or a csv, tsv or parquet table.",
+            help="npz file with an array [examples, ...] for every input of the model, by its name, or a csv, tsv or parquet table.",
         ),
     ],
     output: Annotated[

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import typer
 
 from dcnr.cli.connection import find_network, state_folder
+from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.parsing import parse_listen, parse_names
 from dcnr.cli.show.output import command, say, warn
@@ -49,7 +50,7 @@ def is_local(listen: str) -> bool:
 
 
 def offers(address: str) -> str:
-    return f"the page is at http://{address}/ and OpenAI's API at http://{address}/v1"
+    return f"the dashboard is at http://{address}/ and the OpenAI-compatible API at http://{address}/v1"
 
 
 def has_packages() -> bool:
@@ -75,12 +76,13 @@ def open_keys(listen: str, file: Path | None) -> tuple[str, ...]:
 
 
 @command
+@headings({"Access": "listen api_key_file allow_host allow_origin"})
 def gateway(
     listen: Annotated[
         str,
         typer.Option(
             metavar="ADDR",
-            help="Address to listen on, as HOST:PORT. At one that other machines reach, requests need an API key.",
+            help="Address to listen on, as HOST:PORT. If other machines reach it, requests need an API key.",
         ),
     ] = "127.0.0.1:8000",
     network: NetworkOption = None,
@@ -88,7 +90,7 @@ def gateway(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="API keys, one a line. A missing file is created with a new key, which is printed. Default: api-keys in the home "
+            help="API keys, one per line. A missing file is created with a new key, which is printed. Default: api-keys in the home "
             "folder, and no keys if only this machine reaches the address.",
         ),
     ] = None,
@@ -96,11 +98,13 @@ def gateway(
         str,
         typer.Option(
             metavar="NAME,...",
-            help="Other names of this machine that programs may use when only it is served, such as host.docker.internal.",
+            help="Further host names that clients may use for a loopback address, such as host.docker.internal.",
         ),
     ] = "",
     allow_origin: AllowOriginOption = "",
-    serve_precision: Annotated[str, typer.Option(help="Of the weights: fp16, or float32, which is slower.")] = "fp16",
+    serve_precision: Annotated[
+        str, typer.Option(help="Precision of the served weights: fp16, or float32, which is slower.")
+    ] = "fp16",
     home: Annotated[
         Path | None, typer.Option(help="Folder for the log and the keys. Default: ~/.local/state/dcnr/gateway.")
     ] = None,
@@ -111,12 +115,12 @@ def gateway(
         raise UsageError(f"--serve-precision {serve_precision}: expected fp16 or float32")
     folder = home or state_folder() / "gateway"
     file = api_key_file or (None if is_local(listen) else folder / KEYS)
-    found = find_network(network)
+    network_address = find_network(network)
     keys = open_keys(listen, file)
     from dcnr.roles.gateway import run_gateway
 
     run_gateway(
-        network=found,
+        network=network_address,
         listen=listen,
         home=folder,
         keys=keys,

@@ -17,6 +17,19 @@ if TYPE_CHECKING:
     from dcnr.protocol.messages import SessionInfo
     from dcnr.session.release import ReleaseInfo
 
+_SAMPLING_HELP = {
+    "temperature": "Sampling temperature; 0 = greedy decoding.",
+    "top_p": "Sample from the most likely tokens with this total probability.",
+    "top_k": "Sample from this many most likely tokens; 0 = all.",
+    "min_p": "Leave out tokens with less than this share of the most likely one's probability.",
+    "repetition_penalty": "Above 1, tokens that have occurred become less likely.",
+}
+
+
+def sampling_option(name: str) -> Any:
+    """Declares the flag of a sampling setting, with the range that the protocol allows."""
+    return typer.Option(min=RANGES[name].least, max=RANGES[name].most, help=_SAMPLING_HELP[name])
+
 
 @command
 def generate(
@@ -30,24 +43,10 @@ def generate(
     ],
     prompt: Annotated[str, typer.Argument(help="The text to continue.")],
     max_tokens: Annotated[
-        int, typer.Option(min=1, max=LIMITS.whole_number, help="Largest number of tokens to generate.")
+        int, typer.Option(min=1, max=LIMITS.whole_number, help="Maximum number of tokens to generate.")
     ] = 64,
-    temperature: Annotated[
-        float,
-        typer.Option(
-            min=RANGES["temperature"].least,
-            max=RANGES["temperature"].most,
-            help="Sampling temperature; 0 always takes the most likely token.",
-        ),
-    ] = 0.8,
-    top_p: Annotated[
-        float,
-        typer.Option(
-            min=RANGES["top_p"].least,
-            max=RANGES["top_p"].most,
-            help="Sample from the most likely tokens with this total probability.",
-        ),
-    ] = 1.0,
+    temperature: Annotated[float, sampling_option("temperature")] = 0.8,
+    top_p: Annotated[float, sampling_option("top_p")] = 1.0,
     seed: Annotated[int, typer.Option(help="The same seed gives the same text.")] = 0,
     yes: YesOption = False,
     network: NetworkOption = None,
@@ -61,13 +60,13 @@ def generate(
     check_prompt(prompt)
     with open_client(network) as net:
         info = net.trained(with_hub(net, target, yes))
-        id, whose, shown = _weights_source(info)
+        id, source, description = _weights_source(info)
         pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed)
         if json:
             text = "".join(pieces)
-            print_json({**whose, "prompt": prompt, "text": text})
+            print_json({**source, "prompt": prompt, "text": text})
             return
-        warn(shown)
+        warn(description)
         # Print the prompt with the first piece, so that a refused prompt is not printed.
         say_generated(prompt + next(pieces, ""))
         for piece in pieces:

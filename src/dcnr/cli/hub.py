@@ -14,7 +14,7 @@ from dcnr.cli.data import print_understood
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.plan import as_candidate, placement_problem, unfit_reason
 from dcnr.cli.release import release_facts, warn_of_old_import
-from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_json, say, size, warn
+from dcnr.cli.show.output import EXIT_FAILURE, command, number, print_result, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable, UnknownName, UsageError
@@ -44,8 +44,7 @@ def import_hf(
         str, typer.Option(help="Name of the release. Default: the name on the hub, or of the folder.")
     ] = "",
     context: Annotated[
-        int | None,
-        typer.Option(min=1, help="Tokens in a row. Default: as many as the model can read, but at most 1024."),
+        int | None, typer.Option(min=1, help="Context length in tokens. Default: the model's own, but at most 1024.")
     ] = None,
     revision: Annotated[str, typer.Option(help="A branch, tag or commit on the hub. Default: the newest.")] = "",
     yes: YesOption = False,
@@ -67,10 +66,7 @@ def import_hf(
             made = from_folder(net, where, name=name, context=context)
         else:
             made = from_hub(net, find(*where), name=name, context=context, yes=yes)
-    if json:
-        print_json(release_facts(made))
-    else:
-        say(made.release.name)
+    print_result(json, release_facts(made), made.release.name)
 
 
 def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -> str:
@@ -82,10 +78,10 @@ def with_hub(net: Client, target: str, yes: bool, context_most: int = CONTEXT) -
     if not name or (not revision and _knows(net, name)):
         return name or target
     try:
-        found = find(name, revision)
+        on_hub = find(name, revision)
     except (UnknownName, Unavailable) as error:
         raise type(error)(f"there is no file, model or release {name!r}, and {error}") from error
-    return from_hub(net, found, context_most=context_most, yes=yes).release.name
+    return from_hub(net, on_hub, context_most=context_most, yes=yes).release.name
 
 
 def _knows(net: Client, name: str) -> bool:
@@ -111,7 +107,7 @@ def _imported(net: Client, name: str, origin: Mapping[str, str | int]) -> Releas
 
 def from_hub(
     net: Client,
-    found: OnHub,
+    on_hub: OnHub,
     *,
     name: str = "",
     context: int | None = None,
@@ -121,8 +117,8 @@ def from_hub(
     """Downloads a model, after a confirmation unless ``yes``, and imports it as a release. Returns the existing release if there is one."""
     from dcnr.huggingface import hub, read_definition, read_pretrained
 
-    name = name or found.name
-    if (known := _imported(net, name, found.origin)) is not None:
+    name = name or on_hub.name
+    if (known := _imported(net, name, on_hub.origin)) is not None:
         if context is not None:
             raise UsageError(
                 f"name: there is a release {name!r} already: choose another name for one with --context {context}",
@@ -131,14 +127,14 @@ def from_hub(
         warn(f"{name} is there already")
         warn_of_old_import(net, known.release)
         return known
-    definition = read_definition(hub.describe(found), context=context, context_most=context_most)
-    left = hub.left_bytes(found)
-    print_understood(_facts(found, left, definition, net.nodes()))
+    definition = read_definition(hub.describe(on_hub), context=context, context_most=context_most)
+    left = hub.left_bytes(on_hub)
+    print_understood(_facts(on_hub, left, definition, net.nodes()))
     if left:
-        _ask(f"Download {found.name}?", yes)
+        _ask(f"Download {on_hub.name}?", yes)
     with progress_bar() as progress:
-        folder = hub.download(found, progress)
-        pretrained = read_pretrained(folder, context=context, context_most=context_most, origin=found.origin)
+        folder = hub.download(on_hub, progress)
+        pretrained = read_pretrained(folder, context=context, context_most=context_most, origin=on_hub.origin)
         _remark(pretrained)
         return net.add_release(pretrained, name=name, on_progress=progress)
 
@@ -182,17 +178,17 @@ def _ask(question: str, yes: bool) -> None:
         raise typer.Exit(EXIT_FAILURE)
 
 
-def _facts(found: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
+def _facts(on_hub: OnHub, left: int, definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]:
     """Returns the summary of a model that is shown before downloading its remaining ``left`` bytes."""
     from dcnr.model.analysis import analyse
 
     parameters = sum(p.elements for info in analyse(definition).vnodes.values() for p in info.parameters)
-    cached = found.size_bytes - left
+    cached = on_hub.size_bytes - left
     download = size(left) + f"; {size(cached)} are in the cache" * bool(cached)
     return {
-        "model": f"{found.name}, revision {found.revision[:12]}",
+        "model": f"{on_hub.name}, revision {on_hub.revision[:12]}",
         "parameters": number(parameters),
-        "licence": found.licence or "not known: see its page",
+        "licence": on_hub.licence or "not known: see its page",
         "download": download if left else f"nothing: all {size(cached)} are in the cache",
         **fitting(definition, nodes),
     }
@@ -211,14 +207,14 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     written = analyse(definition)
     run = rewritten(written, TRAINING)
     candidates = [as_candidate(info) for info in nodes if not unfit_reason(info)]
-    answering = serving_memory(rewritten(written, SERVING), "fp16", LIMITS)
+    serving = serving_memory(rewritten(written, SERVING), "fp16", LIMITS)
     free = sorted(candidate.memory_bytes for candidate in candidates)
-    if answering.fixed + answering.least <= max(free, default=0):
-        answers = "a connected PNode has that"
-    elif answering.fixed + answering.least <= sum(free):
-        answers = "the connected PNodes have that together, which is slower"
+    if serving.fixed + serving.least <= max(free, default=0):
+        serves = "a connected PNode has that"
+    elif serving.fixed + serving.least <= sum(free):
+        serves = "the connected PNodes have that together, which is slower"
     else:
-        answers = f"no: the connected PNodes have {size(sum(free))}"
+        serves = f"no: the connected PNodes have {size(sum(free))}"
     problem = placement_problem(written, run, Recipe(steps=1, batch_size=8, microbatches=4), candidates)
     need = need_of(problem, tuple(run.vnodes), 1)
     if free and need > sum(free):
@@ -228,6 +224,6 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     else:
         trains = "the connected PNodes have that"
     return {
-        "to generate text": f"{size(answering.fixed + answering.least)}; {answers}",
+        "to generate text": f"{size(serving.fixed + serving.least)}; {serves}",
         "to train": f"{size(need)} with AdamW; {trains}",
     }

@@ -14,7 +14,7 @@ from dcnr.errors import Unavailable, UsageError
 if TYPE_CHECKING:
     from dcnr.runtime.keys import PrivateKey
 
-app = typer.Typer(help="Your key, by which a community knows you.", no_args_is_help=True)
+app = typer.Typer(help="Show, replace or back up the key that identifies you.", no_args_is_help=True)
 
 
 def open_identity(file: Path | None = None) -> PrivateKey:
@@ -25,6 +25,13 @@ def open_identity(file: Path | None = None) -> PrivateKey:
     path = file or client_key()
     path.parent.mkdir(parents=True, exist_ok=True)
     return open_key(path)
+
+
+def own_key() -> str:
+    """Returns the user's public key, or '' if there is none yet. Creates no key."""
+    from dcnr.roles.process import client_key
+
+    return open_identity().key.hex() if client_key().exists() else ""
 
 
 @app.command("show")

@@ -17,7 +17,7 @@ from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import InviteCreated, InviteInfo
+    from dcnr.protocol.messages import InviteInfo
 
 _DAY_S = 86400.0
 
@@ -29,11 +29,11 @@ app = typer.Typer(invoke_without_command=True)
 def invite(
     context: typer.Context,
     uses: Annotated[int, typer.Option(min=1, max=1000, help="Number of machines that can join.")] = 10,
-    days: Annotated[float, typer.Option(min=0.001, max=36500.0, help="How long it is valid.")] = 7.0,
+    days: Annotated[float, typer.Option(min=0.001, max=36500.0, help="Days for which the invite is valid.")] = 7.0,
     address: Annotated[
         str | None,
         typer.Option(
-            metavar="HOST:PORT,...", help="Addresses that others reach, if the orchestrator's own ones are not."
+            metavar="HOST:PORT,...", help="Public addresses to put in the invite, instead of the orchestrator's own."
         ),
     ] = None,
     trusted: Annotated[
@@ -55,8 +55,8 @@ def invite(
         operator = Operator(net) if trusted else None
         created = net.invite(uses, days * _DAY_S)
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
-    found = _invite_of(created, given)
-    text = str(found)
+    issued = Invite(community=created.community, addresses=given or created.addresses, join_key=created.join_key)
+    text = str(issued)
     if json:
         print_json({"invite": text, "id": created.invite, "uses": uses, "days": days, "trusted": trusted})
         return
@@ -73,16 +73,12 @@ def invite(
         warn(f"Trusted until {moment(until_unix_s)}. To renew that:  dcnr trust issue {created.invite}")
     from dcnr.membership.reachability import is_private
 
-    if all(map(is_private, found.addresses)):
-        port = found.addresses[0].rpartition(":")[2]
+    if all(map(is_private, issued.addresses)):
+        port = issued.addresses[0].rpartition(":")[2]
         warn(
             f"Only machines in your local network can use it. For others, start the orchestrator with --upnp (its log says why if "
             f"that does not help), or let your router forward port {port} to this machine and give the router's outer address:  dcnr invite --address HOST:{port}"
         )
-
-
-def _invite_of(created: InviteCreated, given: tuple[str, ...]) -> Invite:
-    return Invite(community=created.community, addresses=given or created.addresses, join_key=created.join_key)
 
 
 @app.command("list")

@@ -309,7 +309,7 @@ def pause(
     undo: Annotated[bool, typer.Option("--undo", help="Go on.")] = False,
     home: HomeOption = None,
 ) -> None:
-    """Pause this machine's PNode: it hands over what it computes and takes nothing new, also after a restart."""
+    """Pause this machine's PNode. It hands over what it computes and takes nothing new, also after a restart."""
     from dcnr.roles.pnode_options import PAUSED
 
     folder = _home(home)
@@ -326,7 +326,7 @@ def pause(
 
 @command
 def leave(home: HomeOption = None) -> None:
-    """End this machine's PNode, forget the community, and delete the files of its sessions and models. Its identity stays in its home folder."""
+    """Leave the community. Ends the PNode and deletes the files of its sessions and models; its identity stays in its home folder."""
     import psutil
 
     from dcnr.roles.joining import leave as forget

@@ -25,11 +25,11 @@ from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
 OTHERS = ("DCNR_LIFELINE", "DCNR_PNODES_HERE", "DCNR_HANG_FACTOR", "DCNR_TORCH")
-"""Variables that are no options: processes pass the first three to those that they start, and ``make`` reads the last."""
+"""``DCNR_`` variables that are not options: processes pass the first three to their children, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
-"""Options of ``dcnr`` itself that may also stand behind the command, where people look for them."""
+"""Global options that are also accepted after the command's name, where people look for them."""
 
 Command = Any
 """Type of Typer's commands, groups and parameters, whose classes are private to Typer."""
@@ -206,36 +206,36 @@ def _fill(
         if isinstance(value, dict) and key in below:
             _fill(layer, contexts, problems, value, (*path, key))
             continue
-        wanted = key.replace("-", "_")
+        normalized = key.replace("-", "_")
         # Above all tables a key is for every command that has the option.
-        meant = [o for o in known if wanted in o.keys and (o.path == path or not path)]
+        matching = [o for o in known if normalized in o.keys and (o.path == path or not path)]
         # A value of ``dcnr`` itself would take the place of the group's table: ``config``, which no file can name anyway.
-        meant = [o for o in meant if o.path or key not in below]
+        matching = [o for o in matching if o.path or key not in below]
         where = ".".join((*path, key))
         at = f"{layer.path}, line {layer.lines[(*path, key)]}" if (*path, key) in layer.lines else str(layer.path)
-        if not meant and key in below:
+        if not matching and key in below:
             problems.append(f"{at}: {where}: found {value!r}, expected a table, [{where}]")
             continue
-        if not meant:
+        if not matching:
             names = sorted({o.keys[0] for o in known if o.path == path or not path} | set(below))
-            ours = known_as(wanted, {f"--{name.replace('_', '-')}" for name in names})
-            expected = repr(_key(ours[0])) if ours else nearest_name(wanted, names)
+            ours = known_as(normalized, {f"--{name.replace('_', '-')}" for name in names})
+            expected = repr(_key(ours[0])) if ours else nearest_name(normalized, names)
             problems.append(f"{at}: unknown key: found {where!r}, expected {expected}")
             continue
         try:
-            texts = [_texts(option, value) for option in meant]
-            for option, text in zip(meant, texts, strict=True):
+            texts = [_texts(option, value) for option in matching]
+            for option, text in zip(matching, texts, strict=True):
                 option.parameter.process_value(contexts.of(option.path), text)
         except (ConfigError, typer.BadParameter) as error:
             reason = getattr(error, "message", None) or str(error)
             problems.append(f"{at}: {where}: found {value!r}: {reason}")
             continue
-        for option, text in zip(meant, texts, strict=True):
+        for option, text in zip(matching, texts, strict=True):
             into = layer.defaults
             for word in option.path:
                 into = into.setdefault(word, {})
             name = option.parameter.name
-            spelled = ".".join((*path, wanted))  # Dashes and underscores are one spelling.
+            spelled = ".".join((*path, normalized))  # Dashes and underscores are one spelling.
             if path and (first := layer.taken.setdefault((*min(path, also(path)), name), spelled)) != spelled:
                 problems.append(f"{at}: {where}: found the option of {first} by its other name, expected one of them")
             # What stands in the command's own table beats what stands above all tables.
@@ -261,15 +261,15 @@ def _text(value: Any) -> str:
 
 def _lines(text: str) -> dict[tuple[str, ...], int]:
     """Returns the line number of each table header and of each key that begins a line, which covers hand-written TOML."""
-    found: dict[tuple[str, ...], int] = {}
+    lines: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), 1):
         if header := re.match(r"\s*\[{1,2}\s*([\w.\- ]+?)\s*\]", line):
             table = tuple(part.strip() for part in header[1].split("."))
-            found.setdefault(table, number)
+            lines.setdefault(table, number)
         elif key := re.match(r"\s*[\"']?([\w-]+)[\"']?\s*=", line):
-            found.setdefault((*table, key[1]), number)
-    return found
+            lines.setdefault((*table, key[1]), number)
+    return lines
 
 
 def nearest_name(name: str, known: Iterable[str], otherwise: str = "") -> str:
@@ -293,8 +293,8 @@ def unknown_variables(root: Command, environment: Mapping[str, str]) -> list[str
     endings = sorted(name.removeprefix(PREFIX) for name in known)
     complaints = []
     for name in sorted(set(ours) - known):
-        meant = nearest_name(name.removeprefix(PREFIX), endings, "none")
-        expected = meant if meant == "none" else PREFIX + meant.strip("'")
+        closest = nearest_name(name.removeprefix(PREFIX), endings, "none")
+        expected = closest if closest == "none" else PREFIX + closest.strip("'")
         complaints.append(f"unknown variable: found {name}, expected {expected}")
     return complaints
 

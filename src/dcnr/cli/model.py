@@ -14,13 +14,15 @@ from dcnr.cli.flags import training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, read_network
 from dcnr.cli.show.figures import as_json, print_figures
-from dcnr.cli.show.output import command, print_fields, print_json, print_table, say
+from dcnr.cli.show.output import command, print_fields, print_json, print_result, print_table, say
 from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
     from dcnr.model.node_type import Key, NodeType
 
-app = typer.Typer(help="Model files, registered models, and releases: models with their weights.", no_args_is_help=True)
+app = typer.Typer(
+    help="Create, import, export and inspect models. A release is a named model with its weights.", no_args_is_help=True
+)
 
 
 @app.command("template")
@@ -31,16 +33,18 @@ def template(
         str | None, typer.Option(help="Predefined sizes: demo, published-small, published-large (gpt only).")
     ] = None,
     layers: Annotated[int | None, typer.Option(min=1, help="Number of blocks, or of hidden layers (mlp).")] = None,
-    dim: Annotated[int | None, typer.Option(min=1, help="Width.")] = None,
+    dim: Annotated[int | None, typer.Option(min=1, help="Hidden size.")] = None,
     heads: Annotated[int | None, typer.Option(min=1, help="Attention heads (gpt, llama).")] = None,
-    kv_heads: Annotated[int | None, typer.Option(min=1, help="Attention heads for keys and values (llama).")] = None,
+    kv_heads: Annotated[
+        int | None, typer.Option(min=1, help="Key-value heads, for grouped-query attention (llama).")
+    ] = None,
     vocab: Annotated[int | None, typer.Option(min=2, help="Size of the vocabulary (gpt, llama).")] = None,
-    context: Annotated[int | None, typer.Option(min=1, help="Tokens in a row (gpt, llama).")] = None,
+    context: Annotated[int | None, typer.Option(min=1, help="Context length in tokens (gpt, llama).")] = None,
     inputs: Annotated[int, typer.Option(min=1, help="Width of the input (mlp).")] = 16,
     outputs: Annotated[
         int, typer.Option(min=1, help="Width of the output, or number of classes with ce_logits (mlp).")
     ] = 1,
-    cost: Annotated[str, typer.Option(help="Cost function: mse or ce_logits (mlp).")] = "mse",
+    cost: Annotated[str, typer.Option(help="Loss function: mse or ce_logits (mlp).")] = "mse",
 ) -> None:
     """Print a model file for a GPT, Llama or MLP, to edit or train."""
     from dcnr.model import templates
@@ -76,10 +80,7 @@ def create(
     definition = read_network(file).definition
     with open_client(network) as net:
         created = net.create_network(definition)
-    if json:
-        print_json({"network": created})
-    else:
-        say(created)
+    print_result(json, {"network": created}, created)
 
 
 @app.command("list")
@@ -131,14 +132,14 @@ def show(
 
     with open_client(network) as net:
         try:
-            found, definition = net.network(name)
+            model_id, definition = net.network(name)
         except UnknownName:
-            known = net.release(name)
+            release_info = net.release(name)
             if json:
-                print_json(release.release_facts(known))
+                print_json(release.release_facts(release_info))
             else:
-                release.print_release(known)
-            release.warn_of_old_import(net, known.release)
+                release.print_release(release_info)
+            release.warn_of_old_import(net, release_info.release)
             return
     if json:
         say(canonical_json(definition).decode())
@@ -147,7 +148,7 @@ def show(
     parameters = sum(info.parameter_bytes for info in analysed.vnodes.values())
     print_fields(
         {
-            "model": found,
+            "model": model_id,
             "name": definition.name,
             "vnodes": len(definition.nodes),
             "kernel groups": len(analysed.groups),
@@ -175,16 +176,12 @@ def show(
 def analyze(
     file: Annotated[Path, typer.Argument(help="A model file (YAML).")],
     window: Annotated[
-        int,
-        typer.Option(
-            min=1,
-            help="Microbatches that are computed at the same time: 2 with one PNode, and 1 more for each further PNode.",
-        ),
+        int, typer.Option(min=1, help="Microbatches in flight: 2 with one PNode, and 1 more for each further PNode.")
     ] = 2,
     optimizer: OptimizerOption = "adamw",
     momentum: MomentumOption = None,
     rewrites: Annotated[
-        bool, typer.Option("--rewrites", help="Analyse the model as a session computes it, after rewrites.")
+        bool, typer.Option("--rewrites", help="Analyze the model as a session computes it, after rewrites.")
     ] = False,
     json: JsonOption = False,
     **options: Any,
@@ -201,17 +198,13 @@ def analyze(
     network = read_network(file)
     if rewrites:
         network = rewritten(network, TRAINING)
-    found = figures(
-        network,
-        rows=recipe.rows,
-        window=window,
-        optimizer=recipe.optimizer.kind,
-        momentum=recipe.optimizer.momentum,
+    stats = figures(
+        network, rows=recipe.rows, window=window, optimizer=recipe.optimizer.kind, momentum=recipe.optimizer.momentum
     )
     if json:
-        print_json(as_json(network, found, recipe, window))
+        print_json(as_json(network, stats, recipe, window))
     else:
-        print_figures(network, found, recipe, window)
+        print_figures(network, stats, recipe, window)
 
 
 @app.command("types")

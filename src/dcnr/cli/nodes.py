@@ -31,13 +31,15 @@ PeerArgument = Annotated[str, typer.Argument(help="Id of the PNode, or its begin
 def nodes(
     context: typer.Context,
     credit: Annotated[
-        bool, typer.Option("--credit", help="Show the validated work of every PNode that has ever taken part instead.")
+        bool,
+        typer.Option(
+            "--credit", help="Show credit instead: the validated work of every PNode that has ever taken part."
+        ),
     ] = False,
     export: Annotated[
         Path | None,
         typer.Option(
-            metavar="FILE",
-            help="With --credit: also write the signed entries from which it follows, so that others can check it.",
+            metavar="FILE", help="With --credit: also write the signed ledger entries, so that others can check it."
         ),
     ] = None,
     network: NetworkOption = None,
@@ -63,9 +65,9 @@ def nodes(
             _credit(net, export, json=json)
             return
         infos = net.nodes()
-        here = [info for info in infos if info.colour != "gone" and not info.excluded]
-        doubtful = bool(here) and all(info.untrusted for info in here) and not json
-        mine = doubtful and is_operator(net)
+        present = [info for info in infos if info.colour != "gone" and not info.excluded]
+        none_trusted = bool(present) and all(info.untrusted for info in present) and not json
+        may_certify = none_trusted and is_operator(net)
     if json:
         for info in infos:
             print_json(
@@ -128,10 +130,10 @@ def nodes(
         ),
         brief=5 if community else 4,
     )
-    if doubtful:
+    if none_trusted:
         advice = (
             "Certify a PNode of your own:  dcnr trust issue PNODE"
-            if mine
+            if may_certify
             else "An operator of the community can certify one."
         )
         warn(f"No PNode is trusted, so a wrong result would stay in a session. {advice}")
@@ -144,7 +146,7 @@ def nodes(
         for one in (one for info in infos for one in info.contributions if one.session == session):
             if one.second_updater:
                 say(printable(names.in_text(f"  {one.second_updater}")))
-    for info in here:
+    for info in present:
         if info.upload_source and Verbose.on:
             say(printable(names.in_text(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")))
     for info in infos:
@@ -191,22 +193,22 @@ def node_state(info: NodeInfo) -> str:
 def _credit(net: Client, export: Path | None, *, json: bool) -> None:
     from dcnr.cli.show.credit import print_credits
 
-    found = net.credit(entries=export is not None)
+    ledger = net.credit(entries=export is not None)
     if export is not None:
         content = {
-            "community": found.community,
-            "charters": [json_module.loads(charter) for charter in found.charters],
-            "ledger": [json_module.loads(entry) for entry in found.entries],
+            "community": ledger.community,
+            "charters": [json_module.loads(charter) for charter in ledger.charters],
+            "ledger": [json_module.loads(entry) for entry in ledger.entries],
         }
         export.write_text(json_module.dumps(content, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
         warn(f"wrote {export}")
     if json:
-        for one in found.credits:
+        for one in ledger.credits:
             print_json(asdict(one))
         return
-    if not found.credits:
+    if not ledger.credits:
         warn("Nothing has been credited yet: a PNode gets credit for steps that are settled, which takes a minute.")
-    print_credits(found.credits)
+    print_credits(ledger.credits)
 
 
 @app.command("drain")
@@ -222,9 +224,9 @@ def drain(
 
     with open_client(network) as net:
         before = {info.descriptor.peer: info for info in net.nodes()}
-        found = net.drain(peer, not undo)
-    name = Names(before.values(), ids=True).of(found[:12])
-    say(_drained(before.get(found), name, undo=undo))
+        peer_id = net.drain(peer, not undo)
+    name = Names(before.values(), ids=True).of(peer_id[:12])
+    say(_drained(before.get(peer_id), name, undo=undo))
 
 
 @app.command("block")
@@ -236,8 +238,8 @@ def block(
 ) -> None:
     """Exclude a PNode from the community. Its connections end, and no member accepts it any more."""
     with open_client(network) as net:
-        found = net.block(peer, not undo)
-        say(f"PNode {found[:12]} is {'admitted again' if undo else 'excluded: its VNodes are placed elsewhere'}")
+        peer_id = net.block(peer, not undo)
+        say(f"PNode {peer_id[:12]} is {'admitted again' if undo else 'excluded: its VNodes are placed elsewhere'}")
         tell_mirrored(net, "community")
 
 

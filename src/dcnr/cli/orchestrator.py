@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from dcnr.cli.connection import leave_note, state_folder
+from dcnr.cli.flags import headings
 from dcnr.cli.options import ORCHESTRATOR, InsecureOption, MirrorOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.parsing import parse_hosts, parse_listen
 from dcnr.cli.show.output import command
@@ -15,6 +16,12 @@ from dcnr.errors import NotInThisVersion, UsageError
 
 
 @command
+@headings(
+    {
+        "Connections and community": "listen upnp charter commands insecure",
+        "Storage and data": "home store mirror data_from",
+    }
+)
 def orchestrator(
     listen: Annotated[str, typer.Option(metavar="ADDR", help="Address to listen on, as HOST:PORT.")] = ORCHESTRATOR,
     bootstrap: Annotated[str | None, typer.Option(hidden=True, help="Not supported in this version.")] = None,

@@ -24,10 +24,10 @@ UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 def parse_size(text: str, what: str = "a size") -> int:
     """Parses a size such as ``2GiB``, ``512M`` or ``1000000`` into bytes. Units are binary."""
-    found = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([kmgt]?)i?b?\s*", text.lower())
-    if found is None:
+    match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([kmgt]?)i?b?\s*", text.lower())
+    if match is None:
         raise UsageError(f"{what} is a number with an optional unit K, M, G or T, found {text!r}")
-    size = float(found[1]) * UNITS[found[2]]
+    size = float(match[1]) * UNITS[match[2]]
     if size >= LIMITS.whole_number:
         raise UsageError(f"{what} must be less than {LIMITS.whole_number // UNITS['t']}T, found {text!r}")
     return int(size)
@@ -42,7 +42,7 @@ def parse_memory(text: str | None) -> int | None:
 
 
 def parse_listen(text: str, option: str = "--listen") -> str:
-    """Parse ``HOST:PORT`` or ``PORT``. Larger ports than 65535 would wrap around silently. Raises :class:`UsageError`."""
+    """Parses ``HOST:PORT`` or ``PORT``. Refuses ports above 65535, which would wrap around silently."""
     host, _, port = text.rpartition(":")
     if not (port.isascii() and port.isdecimal()) or int(port) > PORT_MOST:
         raise UsageError(f"{option} takes HOST:PORT with a port up to {PORT_MOST}, found {text!r}")
@@ -51,8 +51,8 @@ def parse_listen(text: str, option: str = "--listen") -> str:
 
 def parse_ports(text: str, option: str) -> range:
     """Parse ``FIRST-LAST`` or ``FIRST``. Raises :class:`UsageError`."""
-    found = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text, re.ASCII)
-    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    match = re.fullmatch(r"(\d{1,5})(?:-(\d{1,5}))?", text, re.ASCII)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not 0 < first <= last <= PORT_MOST:
         raise UsageError(f"{option} takes ports from 1 to {PORT_MOST} as FIRST-LAST or FIRST, found {text!r}")
     return range(first, last + 1)
@@ -69,7 +69,7 @@ def typed_invite(text: str) -> Invite:
 def parse_group(code: str, lead: str | None) -> tuple[str, str]:
     """Parses ``--group`` into the secret and the leader's address, and hides the secret from the process list."""
     if lead:
-        raise UsageError("a machine leads a group (--lead) or is a member of one (--group), not both")
+        raise UsageError("a machine leads a group (--lead) or joins one (--group), not both")
     secret, _, address = code.partition("@")
     if not re.fullmatch(f"[0-9a-f]{{{GROUP_SECRET_DIGITS}}}", secret):
         raise UsageError("--group takes SECRET@HOST:PORT, as a PNode with --lead prints it")
@@ -100,24 +100,23 @@ def parse_proxy(text: str) -> str:
 
 def parse_columns(given: Iterable[str]) -> dict[str, str | list[str]]:
     """Parses the values of ``--column NAME=COLUMN,...``. A column without ``NAME=`` is added to the preceding name."""
-    found: dict[str, list[str]] = {}
+    by_name: dict[str, list[str]] = {}
     for text in given:
         last = ""
         for part in map(str.strip, text.split(",")):
             name, mark, column = part.partition("=")
             if last and part and not mark:
-                found[last].append(part)
+                by_name[last].append(part)
                 continue
             if not name or not column:
                 raise UsageError(f"--column: found {part!r}, expected NAME=COLUMN, as in x=input_ids")
-            if found.setdefault(name, [column]) != [column]:
-                raise UsageError(f"--column: found two columns for {name!r}, {found[name][0]!r} and {column!r}")
+            if by_name.setdefault(name, [column]) != [column]:
+                raise UsageError(f"--column: found two columns for {name!r}, {by_name[name][0]!r} and {column!r}")
             last = name
-    return {name: columns[0] if len(columns) == 1 else columns for name, columns in found.items()}
+    return {name: columns[0] if len(columns) == 1 else columns for name, columns in by_name.items()}
 
 
 def parse_names(text: str) -> tuple[str, ...]:
-    """Read names that are separated by commas."""
     return tuple(name for part in text.split(",") if (name := part.strip()))
 
 
@@ -162,8 +161,8 @@ def make_optimizer(kind: str, **options: float | str | None) -> Optimizer:
 
 def parse_hosts(text: str) -> tuple[str, ...]:
     """Parse ``HOST[:PORT],s3://BUCKET,...``. Raises :class:`UsageError`."""
-    found = tuple(part.strip().lower() for part in text.split(",") if part.strip())
-    for host in found:
+    hosts = parse_names(text.lower())
+    for host in hosts:
         if "/" in host.removeprefix("s3://") or "@" in host:
             raise UsageError(f"--data-from takes HOST, HOST:PORT or s3://BUCKET, found {host!r}")
-    return found
+    return hosts

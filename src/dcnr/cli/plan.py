@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.flags import training_flags
+from dcnr.cli.flags import headings, training_flags
 from dcnr.cli.options import JsonOption, MomentumOption, NetworkOption, OptimizerOption
 from dcnr.cli.parsing import make_optimizer, parse_size, read_network
 from dcnr.cli.show.output import Verbose, command, duration, number, print_fields, print_json, print_table, say, size
@@ -65,7 +65,7 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
         raise UsageError(f"{file}: {' '.join(str(error).split())}") from error
     if not isinstance(entries, list) or not entries:
         raise UsageError(f"{file}: expected a list of {{name, memory, gflops}}")
-    found: dict[str, Candidate] = {}
+    candidates: dict[str, Candidate] = {}
     for place, entry in enumerate(entries, start=1):
         where = f"{file}: PNode {place}"
         if not isinstance(entry, dict):
@@ -78,13 +78,13 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             raise UsageError(f"{where}: found {entry}, expected a memory (2GiB) and gflops above 0")
         threads = entry.get("threads", 1)
         if type(threads) is not int or threads < 1:
-            raise UsageError(f"{where}: found threads {threads!r}, expected a whole number above 0")
+            raise UsageError(f"{where}: found threads {threads!r}, expected an integer above 0")
         link = parse_size(str(entry["link"])) if "link" in entry else LINK_BYTES_PER_S
         if link < 1:
             raise UsageError(f"{where}: found link {entry['link']!r}, expected bytes per second (100M) above 0")
-        if name in found:
+        if name in candidates:
             raise UsageError(f"{where}: the name {name!r} is used twice")
-        found[name] = Candidate(
+        candidates[name] = Candidate(
             peer=PeerId(name),
             # The number of threads changes the order of sums, and thereby the bits.
             numeric_class=str(entry.get("numeric_class", f"{threads} thr")),
@@ -94,7 +94,7 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             memory_bytes=parse_size(str(entry["memory"])),
             link_bytes_per_s=link,
         )
-    return tuple(found.values())
+    return tuple(candidates.values())
 
 
 def as_candidate(info: NodeInfo) -> Candidate:
@@ -124,6 +124,7 @@ def placement_problem(written: Network, run: Network, recipe: Recipe, candidates
     )
 
 
+@headings({"Length and batches": "", "Optimizer": "optimizer momentum", "Parallelism": ""})
 @training_flags("batch_size", "microbatches", "weight_gradients", "exact", "redundancy")
 @command
 def plan(
@@ -176,29 +177,29 @@ def plan(
     problem = placement_problem(written, run, recipe, candidates)
     if redundancy > 1:
         problem = paired(problem, operators, {})
-    answer = solve(problem)
-    if isinstance(answer, str):
-        raise NoCapacity(answer)
-    found = forecast(run, recipe, answer.spots, answer.stages)
+    solution = solve(problem)
+    if isinstance(solution, str):
+        raise NoCapacity(solution)
+    prediction = forecast(run, recipe, solution.spots, solution.stages)
     unit = "tokens" if predicts_tokens(run) else "rows"
-    for stage in found["stages"]:
-        stage["why"] = answer.why[stage["vnodes"][0]]
+    for stage in prediction["stages"]:
+        stage["why"] = solution.why[stage["vnodes"][0]]
         if stage["pnode"] in problem.twins:
             stage["twin"] = problem.twins[stage["pnode"]]
-    many = _data_parallel_forecast(problem, recipe, max(stage.seconds for stage in answer.stages.values()))
+    data_parallel = _data_parallel_forecast(problem, recipe, max(stage.seconds for stage in solution.stages.values()))
     if json:
-        found["shared"] = many
+        prediction["shared"] = data_parallel
         named = {"network": run.id, "name": run.definition.name, "rewrites": list(run.rewrites)}
-        print_json(named | {"window": answer.window} | found)
+        print_json(named | {"window": solution.window} | prediction)
         return
     print_fields(
         {
             "model": f"{run.definition.name}, {run.id[:12]}",
-            "step": f"{found['step_s'] * 1e3:.1f} ms predicted, {number(found[f'{unit}_per_s'])} {unit}/s",
-            "bubble": f"{found['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
-            "window": f"{answer.window} microbatch{'es' * (answer.window > 1)} open",
-            "side by side": _advice(many, found, recipe),
-            **({"caution": CAUTION} if found["underestimated"] else {}),
+            "step": f"{prediction['step_s'] * 1e3:.1f} ms predicted, {number(prediction[f'{unit}_per_s'])} {unit}/s",
+            "bubble": f"{prediction['bubble']:.0%} of the slowest PNode's time, with {recipe.microbatches} microbatches",
+            "window": f"{solution.window} microbatch{'es' * (solution.window > 1)} open",
+            "data-parallel": _advice(data_parallel, prediction, recipe),
+            **({"caution": CAUTION} if prediction["underestimated"] else {}),
         }
     )
     say("")
@@ -214,17 +215,17 @@ def plan(
                 f"{stage['idle']:.0%}",
                 stage["why"],
             )
-            for stage in found["stages"]
+            for stage in prediction["stages"]
         ),
         brief=5,
     )
-    if found["links"]:
+    if prediction["links"]:
         say("")
         print_table(
             ("from", "to", "bytes/step"),
             (
                 (names.of(link["from"][:16]), names.of(link["to"][:16]), size(link["bytes_per_step"]))
-                for link in found["links"]
+                for link in prediction["links"]
             ),
         )
 
@@ -289,11 +290,11 @@ def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) ->
     }
 
 
-def _advice(many: Mapping[str, Any] | None, found: Mapping[str, Any], recipe: Recipe) -> str:
+def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any], recipe: Recipe) -> str:
     """Returns advice on whether data-parallel training would be faster than the pipeline."""
-    if many is None:
-        return "impossible: no trusted PNode has room for the whole model. Near machines can hold it as a group (dcnr join --lead)"
-    count, best = many["faster_from_microbatches"], len(many["microbatches"])
+    if data_parallel is None:
+        return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
+    count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
     if not count:
         return "not faster: PNodes would exchange gradients for longer than they compute"
     if count > recipe.microbatches:
@@ -301,11 +302,11 @@ def _advice(many: Mapping[str, Any] | None, found: Mapping[str, Any], recipe: Re
             f"faster from {count} microbatches on: --gradient-bits {GRADIENT_BITS} --microbatches {count} "
             f"--batch-size {count * recipe.rows}"
         )
-    gain, delayed = (found["step_s"] / many[key] for key in ("step_s", "step_s_with_delay"))
+    gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
     return (
         f"{gain:.1f} times as fast on {best} PNodes with --gradient-bits {GRADIENT_BITS}"
         f"{f', {delayed:.1f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
-        f"each sends {size(many['bytes_per_pnode_and_step'])} in a step"
+        f"each sends {size(data_parallel['bytes_per_pnode_and_step'])} in a step"
     )
 
 

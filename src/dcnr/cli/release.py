@@ -10,7 +10,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import command, moment, print_fields, print_json, print_table, say, size, warn
+from dcnr.cli.show.output import command, moment, print_fields, print_json, print_result, print_table, say, size, warn
 from dcnr.cli.show.progress import progress_bar
 
 if TYPE_CHECKING:
@@ -139,11 +139,8 @@ def promote(
     """
     with open_client(network) as net:
         with progress_bar() as progress:
-            made = net.promote(source, name, progress)
-        if json:
-            print_json(release_facts(made))
-        else:
-            say(_is_current(made))
+            promoted = net.promote(source, name, progress)
+        print_result(json, release_facts(promoted), _is_current(promoted))
         tell_mirrored(net, "work")
 
 
@@ -159,13 +156,13 @@ def rollback(
 ) -> None:
     """Make a model's previous release current again. If there is none, return to the release from which the current one was trained."""
     with open_client(network) as net:
-        found = net.roll_back(model, force=force)
+        current = net.roll_back(model, force=force)
     if json:
-        print_json({"network_name": model, "current": None if found is None else release_facts(found)})
-    elif found is None:
+        print_json({"network_name": model, "current": None if current is None else release_facts(current)})
+    elif current is None:
         say(f"{model} has no current release: there was none before")
     else:
-        say(f"{_is_current(found)} again")
+        say(f"{_is_current(current)} again")
 
 
 @command
@@ -177,7 +174,4 @@ def delete(
     """Delete a release. Refused while a session that began with it exists, and for the current one of its model."""
     with open_client(network) as net:
         deleted = net.delete_release(name)
-    if json:
-        print_json({"deleted": deleted})
-    else:
-        say(f"deleted {deleted}")
+    print_result(json, {"deleted": deleted}, f"deleted {deleted}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json as json_module
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -22,6 +22,7 @@ from dcnr.cli.show.output import (
     moment,
     print_fields,
     print_json,
+    print_result,
     print_table,
     printable,
     say,
@@ -31,12 +32,10 @@ from dcnr.cli.show.session import audit_facts, audits_in_words, in_words, sessio
 from dcnr.errors import UsageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from dcnr.client.blocking import Run
     from dcnr.session.record import InitialCheckpoint
 
-app = typer.Typer(help="List, compare, control, verify and delete training runs.", no_args_is_help=True)
+app = typer.Typer(help="List, follow, stop, resume and verify training runs.", no_args_is_help=True)
 
 DETAILS = ("committed step", "epoch", "owner", "owner addresses", "log entries")
 """Fields of ``dcnr session show`` that are printed only with ``--verbose``."""
@@ -48,7 +47,7 @@ SessionArgument = Annotated[
 @app.command("list")
 @command
 def list_sessions(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List all sessions, newest last. One without a name has that of its model. --verbose adds columns."""
+    """List all sessions, newest last. An unnamed one shows its model's name. --verbose adds columns."""
     from dcnr.membership.names import Names
     from dcnr.session.events import REQUESTED
 
@@ -165,10 +164,7 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
 @app.command("follow")
 @command
 def follow(
-    session: SessionArgument,
-    log_dir: LogDirOption = None,
-    network: NetworkOption = None,
-    json: JsonOption = False,
+    session: SessionArgument, log_dir: LogDirOption = None, network: NetworkOption = None, json: JsonOption = False
 ) -> None:
     """Follow a session from its first step. With --log-dir: from the end of the log there. Ctrl-C leaves it running."""
     from dcnr.cli.show.display import follow_or_detach
@@ -255,10 +251,7 @@ def _control(session: str, action: Callable[[Run], str], network: str | None, js
     with open_client(network) as net:
         run = net.session(session)
         state = action(run)
-        if json:
-            print_json({"session": run.id, "state": state})
-        else:
-            say(f"session {run.id}: {state}")
+        print_result(json, {"session": run.id, "state": state}, f"session {run.id}: {state}")
         if state in ("suspended", "stopped"):
             tell_mirrored(net, "work")
 
@@ -270,9 +263,7 @@ def validate(
     top_k: Annotated[
         int | None,
         typer.Option(
-            min=1,
-            metavar="K",
-            help="Also print the share of targets among the K highest scores. Default: as in the session's evaluations.",
+            min=1, metavar="K", help="Also print the top-K accuracy. Default: as in the session's evaluations."
         ),
     ] = None,
     network: NetworkOption = None,
@@ -282,14 +273,14 @@ def validate(
     from dcnr.client.validation import evaluated_rows, scores
 
     with open_client(network) as net:
-        found = net.session(session).validate(top_k or 0)
-    if top_k is not None and found.accuracy is None:
+        result = net.session(session).validate(top_k or 0)
+    if top_k is not None and result.accuracy is None:
         warn("the accuracy is unknown: the orchestrator or a PNode is too old to count correct predictions; upgrade it")
     if json:
-        print_json(asdict(found))
+        print_json(asdict(result))
         return
-    figures = "".join(f"  {name} {value}" for name, value in scores(found).items())
-    say(f"step {found.step}: validation loss {found.loss:.4f}{figures}  ({evaluated_rows(found)})")
+    figures = "".join(f"  {name} {value}" for name, value in scores(result).items())
+    say(f"step {result.step}: validation loss {result.loss:.4f}{figures}  ({evaluated_rows(result)})")
 
 
 def check_range(first: int, last: int | None) -> None:
@@ -366,8 +357,6 @@ def verify(
 
 
 CHART_LINES = 16
-
-
 CHART_COLUMNS_MOST = 120
 
 
@@ -392,23 +381,23 @@ def compare(
     if not 2 <= len(sessions) <= len(MARKS):
         raise UsageError(f"expected from 2 to {len(MARKS)} sessions, found {len(sessions)}")
     with open_client(network) as net:
-        found = [_read(net.session(session)) for session in sessions]
-    names = dict.fromkeys(name for one in found for name in one.settings)
-    settings = {name: [one.settings.get(name) for one in found] for name in names}
+        runs = [_read(net.session(session)) for session in sessions]
+    names = dict.fromkeys(name for one in runs for name in one.settings)
+    settings = {name: [one.settings.get(name) for one in runs] for name in names}
     differ = {name: values for name, values in settings.items() if any(value != values[0] for value in values)}
     if json:
         print_json(
             {
                 "differ": differ,
                 "sessions": [
-                    {**one.results, "losses": [loss for _, loss in sorted(one.losses.items())]} for one in found
+                    {**one.results, "losses": [loss for _, loss in sorted(one.losses.items())]} for one in runs
                 ],
             }
         )
         return
-    results = {name: [one.results[name] for one in found] for name in found[0].results}
+    results = {name: [one.results[name] for one in runs] for name in runs[0].results}
     print_table(
-        ("", *(f"{mark}: {one.title}" for mark, one in zip(MARKS, found, strict=False))),
+        ("", *(f"{mark}: {one.title}" for mark, one in zip(MARKS, runs, strict=False))),
         [
             ("model" if name == "network" else name, *map(_shown, values))
             for name, values in (results | differ).items()
@@ -418,7 +407,7 @@ def compare(
     if not differ:
         say("all settings are equal")
     width = min(shutil.get_terminal_size().columns, CHART_COLUMNS_MOST)
-    for line in ("", "loss", *draw([one.losses for one in found], width=width, height=CHART_LINES)):
+    for line in ("", "loss", *draw([one.losses for one in runs], width=width, height=CHART_LINES)):
         say(line)
 
 

@@ -18,7 +18,11 @@ if TYPE_CHECKING:
     from dcnr.runtime.ports import Store
     from dcnr.store.mirror.checking import Finding
 
-app = typer.Typer(help="Check, repair and compare stores.", no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(
+    help="Check, repair and compare stores. A store holds checkpoints, logs and datasets.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
 
 _QUIET_S = 10.0
 """Time without a newly arrived state after which ``--repair`` stops waiting for PNodes."""
@@ -32,7 +36,7 @@ def check(
         typer.Option(metavar="URL", help="A store or a mirror. Default: the store of the network on this machine."),
     ] = None,
     repair: Annotated[
-        bool, typer.Option("--repair", help="Replace them from the mirror, or from PNodes that still have them.")
+        bool, typer.Option("--repair", help="Restore bad objects from the mirror, or from PNodes that still have them.")
     ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -41,16 +45,16 @@ def check(
     import asyncio
 
     url = store or _default_store(network)
-    found, left = asyncio.run(_check(url, repair, network))
+    findings, left = asyncio.run(_check(url, repair, network))
     if json:
-        listed = [{**asdict(finding), "repaired": finding.key not in left} for finding in found]
+        listed = [{**asdict(finding), "repaired": finding.key not in left} for finding in findings]
         print_json({"store": url, "problems": listed})
     else:
-        for finding in found:
+        for finding in findings:
             after = "repaired" if finding.key not in left else "it has a copy" if finding.has_copy else ""
             say(printable(f"{finding.key} is {finding.problem}" + (f": {after}" if after else "")))
-        counts = f"{len(found)} problem{'s' * (len(found) != 1)}, {len(found) - len(left)} repaired"
-        say(f"store {url}: {counts if found else 'nothing is missing or damaged'}")
+        counts = f"{len(findings)} problem{'s' * (len(findings) != 1)}, {len(findings) - len(left)} repaired"
+        say(f"store {url}: {counts if findings else 'nothing is missing or damaged'}")
     if left:
         warn(
             "docs/guides/store-mirror.md says what is lost with each object"
@@ -84,12 +88,12 @@ async def _check(url: str, repair: bool, network: str | None) -> tuple[list[Find
 
     store = await _open(url)
     other = await _partner(store)
-    found = left = await checking.check(store, other)
+    findings = left = await checking.check(store, other)
     if repair and other is not None and any(finding.has_copy for finding in left):
         await checking.repair(store, other, left)
         left = [finding for finding in left if not finding.has_copy]
     keys = {finding.key for finding in left}
-    return found, await _recall(store, keys, network) if repair else keys
+    return findings, await _recall(store, keys, network) if repair else keys
 
 
 async def _partner(store: Store) -> Store | None:
@@ -164,13 +168,13 @@ def compare(
     async def compared() -> dict[str, tuple[str, str]]:
         return await differences(await _open(first), await _open(second))
 
-    found = asyncio.run(compared())
+    differing = asyncio.run(compared())
     if json:
-        print_json({"differences": [{"what": what, "first": a, "second": b} for what, (a, b) in found.items()]})
+        print_json({"differences": [{"what": what, "first": a, "second": b} for what, (a, b) in differing.items()]})
         return
-    for what, both in found.items():
+    for what, both in differing.items():
         say(printable(what))
         for url, has in zip((first, second), both, strict=True):
             say(printable(f"  {url}: {has or 'not there'}"))
-    if not found:
+    if not differing:
         say("both have the same sessions, datasets, releases, charters, members and exclusions")

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.identity import open_identity
+from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, command, duration, moment, print_json, print_table, say, warn
 from dcnr.errors import CorruptObject, DCNRError, ProtocolError, Refused, UnknownName, UsageError
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from dcnr.trust.evidence import AnyEvidence, VerifiedEvidence
     from dcnr.trust.responses import WrongResponse
 
-app = typer.Typer(help="Whose PNodes a community trusts, and the evidence of wrong results.", no_args_is_help=True)
+app = typer.Typer(help="Certify trusted PNodes, and check evidence of wrong results.", no_args_is_help=True)
 
 DAYS = 30.0
 """Default validity of an operator's certificate, in days."""
@@ -33,7 +33,7 @@ _PREFIX_LEAST = 4
 """Minimum length of an id prefix; shorter ones are probably typos."""
 
 WRONG, NOT_WRONG, NOT_COMPARED = "wrong", "not wrong", "not compared"
-"""Results of checking evidence."""
+"""Possible results of ``dcnr trust check``."""
 
 SubjectArgument = Annotated[
     str,
@@ -78,10 +78,8 @@ class Operator:
 
 def is_operator(net: Client) -> bool:
     """Whether the user is an operator, and so can certify PNodes."""
-    from dcnr.roles.process import client_key
-
     try:
-        return client_key().exists() and bool(Operator(net).key)
+        return bool(own_key() and Operator(net).key)
     except DCNRError:
         return False
 
@@ -90,7 +88,9 @@ def is_operator(net: Client) -> bool:
 @command
 def issue(
     subject: SubjectArgument,
-    days: Annotated[float, typer.Option(min=0.001, max=DAYS_MOST, help="How long it is trusted.")] = DAYS,
+    days: Annotated[
+        float, typer.Option(min=0.001, max=DAYS_MOST, help="Days for which the certificate is valid.")
+    ] = DAYS,
     network: NetworkOption = None,
 ) -> None:
     """Certify a PNode with your key, so that the community trusts it. Repeat this before the certificate expires.
@@ -99,10 +99,10 @@ def issue(
     """
     with open_client(network) as net:
         operator = Operator(net)
-        found = find_subject(subject, net.nodes())
-        until_unix_s = operator.certify(found, days)
-        node = next((node for node in net.nodes() if node.descriptor.peer == found), None)
-    say(f"{_name(found)} trusted until {moment(until_unix_s)}")
+        subject_id = find_subject(subject, net.nodes())
+        until_unix_s = operator.certify(subject_id, days)
+        node = next((node for node in net.nodes() if node.descriptor.peer == subject_id), None)
+    say(f"{_name(subject_id)} trusted until {moment(until_unix_s)}")
     if node is not None and node.quarantine:
         warn(f"It stays in quarantine for {duration(node.quarantine_s)}: {node.quarantine}")
 
@@ -114,13 +114,13 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
     with open_client(network) as net:
         operator = Operator(net)
         nodes = net.nodes()
-        found = find_subject(subject, nodes)
-        others = _operators_of(found, nodes, net.certificates().certificates)
+        subject_id = find_subject(subject, nodes)
+        others = _operators_of(subject_id, nodes, net.certificates().certificates)
         if operator.key not in others:
-            _refuse(found, others)
-        operator.certify(found, 0)
-        others = _operators_of(found, net.nodes(), net.certificates().certificates)
-    say(f"{_name(found)} not trusted by you any more")
+            _refuse(subject_id, others)
+        operator.certify(subject_id, 0)
+        others = _operators_of(subject_id, net.nodes(), net.certificates().certificates)
+    say(f"{_name(subject_id)} not trusted by you any more")
     for other in others:
         warn(f"Operator {other} still certifies this.")
 
@@ -129,8 +129,6 @@ def revoke(subject: SubjectArgument, network: NetworkOption = None) -> None:
 @command
 def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the operators' certificates and when they expire."""
-    from dcnr.roles.process import client_key
-
     with open_client(network) as net:
         known = net.certificates()
         mine = not known.certificates and is_operator(net)
@@ -150,7 +148,7 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     if not certificates:
         warn("No operator has certified a PNode yet." + " `dcnr trust issue PNODE` does it." * mine)
         return
-    me = open_identity().key.hex() if client_key().exists() else ""
+    me = own_key()
     print_table(
         ("subject", "kind", "operator", "trusted"),
         (
@@ -170,12 +168,14 @@ def find_subject(text: str, nodes: Iterable[NodeInfo]) -> str:
     from dcnr.membership.identity import is_peer_id
     from dcnr.orchestrator.community.admissions import is_invite_id
 
-    begun = [info.descriptor.peer for info in nodes if info.descriptor.peer.startswith(text)]
-    if len(begun) == 1 and len(text) >= _PREFIX_LEAST:
-        return begun[0]
-    if not begun and (is_peer_id(text) or is_invite_id(text)):
+    matches = [info.descriptor.peer for info in nodes if info.descriptor.peer.startswith(text)]
+    if len(matches) == 1 and len(text) >= _PREFIX_LEAST:
+        return matches[0]
+    if not matches and (is_peer_id(text) or is_invite_id(text)):
         return text  # A PNode may be away, and the orchestrator knows the invites.
-    problem = {0: "no PNode begins with it", 1: "it is too short"}.get(len(begun), f"{len(begun)} PNodes begin with it")
+    problem = {0: "no PNode begins with it", 1: "it is too short"}.get(
+        len(matches), f"{len(matches)} PNodes begin with it"
+    )
     raise UnknownName(
         f"expected the id of a PNode, or at least {_PREFIX_LEAST} characters of one that `dcnr nodes` shows, or the id of an invite, "
         f"found {text!r}: {problem}"
@@ -207,9 +207,9 @@ def _state(one: CertificateInfo, now_unix_s: float) -> str:
 
 def _operators_of(subject: str, nodes: Iterable[NodeInfo], certificates: Iterable[CertificateInfo]) -> list[str]:
     """Returns the keys of the operators who certify ``subject``, directly or through a PNode's invite."""
-    found = [one.operator for one in certificates if one.subject == subject and one.valid]
-    found += [info.operator for info in nodes if info.descriptor.peer == subject and info.operator]
-    return sorted(set(found))
+    operators = [one.operator for one in certificates if one.subject == subject and one.valid]
+    operators += [info.operator for info in nodes if info.descriptor.peer == subject and info.operator]
+    return sorted(set(operators))
 
 
 def _refuse(subject: str, operators: list[str]) -> None:
@@ -272,27 +272,27 @@ def check(
         if save is not None:
             save.write_bytes(content)
             warn(f"wrote {save}")
-        found = judge(opened.evidence, complete=bool(objects), path=path)
+        result = judge(opened.evidence, complete=bool(objects), path=path)
     if json:
-        print_json(_facts(opened) | found)
+        print_json(_facts(opened) | result)
     else:
-        for line in _result_lines(opened, found):
+        for line in _result_lines(opened, result):
             say(line)
-    if found["result"] != WRONG:
+    if result["result"] != WRONG:
         raise typer.Exit(EXIT_FAILURE)
 
 
 def _check_credit(exported: Any, *, json: bool) -> None:
     from dcnr.cli.show.credit import check_export, print_credits
 
-    found = check_export(exported)
+    credit = check_export(exported)
     if json:
-        print_json(asdict(found))
+        print_json(asdict(credit))
         return
     say(
-        f"All {found.entries} entries are signed by orchestrators of community {found.community[:12]}. This credit follows from them:"
+        f"All {credit.entries} entries are signed by orchestrators of community {credit.community[:12]}. This credit follows from them:"
     )
-    print_credits(found.credits)
+    print_credits(credit.credits)
 
 
 def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any]:
@@ -308,25 +308,24 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
         states = [StoredStateClaim.from_bytes(statement.body) for statement in evidence.stored]
         return {"result": WRONG, "differences": [f"the stored state of VNode {state.vnode}" for state in states]}
     if reason := evidence.given_otherwise():
-        return {
-            "result": NOT_COMPARED,
-            "reason": f"the PNode and its auditors were given {reason}, so the difference does not show who is wrong",
-        }
+        return _not_compared(
+            f"the PNode and its auditors were given {reason}, so the difference does not show who is wrong"
+        )
     if not complete:
-        return {
-            "result": NOT_COMPARED,
-            "reason": "it contains only what was signed, not the data from which the step can be computed again",
-        }
+        return _not_compared("it contains only what was signed, not the data from which the step can be computed again")
     threads = 1 if isinstance(evidence, WrongSum) else evidence.threads
-    (found,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, evidence.portable)
+    (report,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, evidence.portable)
     numeric_class = evidence.account.numeric_class
-    if found["numeric_class"] != numeric_class:
-        return {
-            "result": NOT_COMPARED,
-            "reason": f"this machine has numeric class {found['numeric_class'][:8]}, and the step was computed by class "
-            f"{numeric_class[:8]}: check it on a machine with the same processor and torch (`dcnr doctor` shows both)",
-        }
-    return {"result": WRONG if found["differences"] else NOT_WRONG, "differences": found["differences"]}
+    if report["numeric_class"] != numeric_class:
+        return _not_compared(
+            f"this machine has numeric class {report['numeric_class'][:8]}, and the step was computed by class "
+            f"{numeric_class[:8]}: check it on a machine with the same processor and torch (`dcnr doctor` shows both)"
+        )
+    return {"result": WRONG if report["differences"] else NOT_WRONG, "differences": report["differences"]}
+
+
+def _not_compared(reason: str) -> dict[str, Any]:
+    return {"result": NOT_COMPARED, "reason": reason}
 
 
 def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> dict[str, Any]:
@@ -337,85 +336,58 @@ def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> d
     from dcnr.roles.serving import threads_for
 
     if not complete:
-        return {
-            "result": NOT_COMPARED,
-            "reason": "it does not contain the weights, which are too large or not stored any more",
-        }
+        return _not_compared("it does not contain the weights, which are too large or not stored any more")
     answer, model = evidence.answer, analyse(from_canonical_json(evidence.definition))
     for threads in dict.fromkeys(threads_for(model, most) for most in SERVING_THREADS):
-        (found,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, portable=False)
-        if found["serving_class"] == answer.serving_class:
-            pairs = enumerate(zip(answer.tokens, found["tokens"], strict=True), 1)
+        (report,) = run_child("dcnr.cli.processes.evidence_child", [path, threads], threads, portable=False)
+        if report["serving_class"] == answer.serving_class:
+            pairs = enumerate(zip(answer.tokens, report["tokens"], strict=True), 1)
             wrong = [f"token {place} is {ours}, expected {theirs}" for place, (ours, theirs) in pairs if ours != theirs]
             return {"result": WRONG if wrong else NOT_WRONG, "differences": wrong[:1]}
-    return {
-        "result": NOT_COMPARED,
-        "reason": f"the answer was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "
-        "with the same processor and torch",
-    }
+    return _not_compared(
+        f"the response was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "
+        "with the same processor and torch"
+    )
 
 
 def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
     from dcnr.trust.responses import WrongResponse
 
-    if isinstance(opened.evidence, WrongResponse):
-        return {
-            "evidence": opened.id,
-            "pnode": opened.evidence.answer.peer,
-            "answer": opened.evidence.answer.id,
-            "auditors": [other.peer for other in opened.evidence.others],
-            "collected_by": opened.collector,
-        }
-    account = opened.evidence.account
-    return {
-        "evidence": opened.id,
-        "pnode": account.peer,
-        "session": account.session,
-        "step": account.step,
-        "auditors": [other.peer for other in opened.evidence.others],
-        "collected_by": opened.collector,
-    }
+    evidence = opened.evidence
+    subject: dict[str, Any]
+    if isinstance(evidence, WrongResponse):
+        subject = {"pnode": evidence.answer.peer, "answer": evidence.answer.id}
+    else:
+        subject = {"pnode": evidence.account.peer, "session": evidence.account.session, "step": evidence.account.step}
+    auditors = [other.peer for other in evidence.others]
+    return {"evidence": opened.id, **subject, "auditors": auditors, "collected_by": opened.collector}
 
 
-def _result_lines(opened: VerifiedEvidence, found: dict[str, Any]) -> list[str]:
+def _result_lines(opened: VerifiedEvidence, result: dict[str, Any]) -> list[str]:
     from dcnr.trust.evidence import Evidence
     from dcnr.trust.responses import WrongResponse
 
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):
-        stored, what, peer = (
-            False,
-            f"an answer to a question of {len(evidence.answer.prompt)} tokens",
-            evidence.answer.peer,
-        )
+        stored, peer = False, evidence.answer.peer
+        what = f"a response to a prompt of {len(evidence.answer.prompt)} tokens"
     else:
-        account = evidence.account
-        stored, what, peer = (
-            isinstance(evidence, Evidence) and bool(evidence.stored),
-            f"step {account.step} of session {account.session[:12]}",
-            account.peer,
-        )
+        stored, peer = isinstance(evidence, Evidence) and bool(evidence.stored), evidence.account.peer
+        what = f"step {evidence.account.step} of session {evidence.account.session[:12]}"
     if stored:
         signed = "The PNode has signed two different hashes of one state."
     else:
         others = " and ".join(other.peer[:12] for other in evidence.others)
         signed = f"Another result was signed by {others or 'nobody'}."
-    lines = [
-        f"evidence {opened.id[:16]}: {what}, computed by PNode {peer[:12]}",
-        f"All signatures and hashes are right. {signed}",
-    ]
-    match found["result"]:
+    differences = "; ".join(result.get("differences", ()))
+    match result["result"]:
         case "wrong" if stored:
-            lines.append(
-                f"PROVEN WRONG: it has stored other values than it had computed: {'; '.join(found['differences'])}"
-            )
+            verdict = f"PROVEN WRONG: it has stored other values than it had computed: {differences}"
         case "wrong":
-            wrong = "; ".join(found["differences"])
-            lines.append(
-                f"PROVEN WRONG: from the same data, this machine computes other values than the PNode has signed: {wrong}"
-            )
+            verdict = f"PROVEN WRONG: from the same data, this machine computes other values than the PNode has signed: {differences}"
         case "not wrong":
-            lines.append("NOT WRONG: from the same data, this machine computes exactly what the PNode has signed.")
+            verdict = "NOT WRONG: from the same data, this machine computes exactly what the PNode has signed."
         case _:
-            lines.append(f"NOTHING WAS COMPARED: {found['reason']}.")
-    return lines
+            verdict = f"NOTHING WAS COMPARED: {result['reason']}."
+    title = f"evidence {opened.id[:16]}: {what}, computed by PNode {peer[:12]}"
+    return [title, f"All signatures and hashes are right. {signed}", verdict]

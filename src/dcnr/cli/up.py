@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import every_network, state_folder, up_note
+from dcnr.cli.flags import headings
 from dcnr.cli.gateway import KEYS, AllowOriginOption, is_local, offers, open_keys, parse_origins
 from dcnr.cli.options import ORCHESTRATOR, MirrorOption, PortableOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.parsing import PORT_MOST, parse_hosts, parse_listen, parse_memory, parse_ports
@@ -57,6 +58,14 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 
 
 @command
+@headings(
+    {
+        "PNodes": "pnodes threads memory name portable",
+        "OpenAI-compatible API and dashboard": "http allow_origin",
+        "Connections and community": "listen pnode_ports upnp charter orchestrators",
+        "Storage and data": "home store mirror data_from",
+    }
+)
 def up(
     pnodes: Annotated[int, typer.Option(min=1, help="Number of PNodes.")] = 2,
     threads: Annotated[int, typer.Option(min=1, max=LIMITS.threads, help="Threads of each PNode.")] = 1,
@@ -81,8 +90,7 @@ def up(
         str,
         typer.Option(
             metavar="ADDR",
-            help="Address of the first orchestrator. At one that other machines reach, such as 0.0.0.0:50050, they can join by "
-            "`dcnr invite`.",
+            help="Address of the first orchestrator. If other machines reach it, as with 0.0.0.0:50050, they can join (`dcnr invite`).",
         ),
     ] = ORCHESTRATOR,
     pnode_ports: Annotated[
@@ -113,7 +121,7 @@ def up(
         str | None,
         typer.Option(
             metavar="ADDR",
-            help="Also serve a live page and OpenAI's API at HOST:PORT, as `dcnr gateway` does. Without ADDR: 127.0.0.1:8000.",
+            help="Also serve the API and the dashboard at HOST:PORT, as `dcnr gateway` does. Without ADDR: 127.0.0.1:8000.",
         ),
     ] = None,
     allow_origin: AllowOriginOption = "",
@@ -133,14 +141,14 @@ def up(
             f"`dcnr up` already runs on this machine (process {running.pid}), {place}: use that, or start another one with "
             "--home FOLDER --listen 127.0.0.1:PORT"
         )
-    given = parse_memory(memory)
+    memory_bytes = parse_memory(memory)
     if name:
         check_machine_name(f"{name}-{pnodes}")
     listen = parse_listen(listen)
     ports = None if pnode_ports is None else parse_pnode_ports(pnode_ports, pnodes, listen)
-    inside = listen.startswith(LOOPBACK)
-    if orchestrators > 1 and (charter is not None or not inside):
-        option = "--charter" if inside else f"--listen {listen}"
+    loopback = listen.startswith(LOOPBACK)
+    if orchestrators > 1 and (charter is not None or not loopback):
+        option = "--charter" if loopback else f"--listen {listen}"
         raise UsageError(
             f"{option}: `dcnr up` starts one orchestrator of a community. Start further ones with `dcnr orchestrator`, after "
             "adding their keys to the charter"
@@ -163,10 +171,10 @@ def up(
         mirror=mirror,
         charter=charter,
         listen=listen,
-        memory_bytes=given,
+        memory_bytes=memory_bytes,
         low_priority=True,
         name=name,
-        pnode_listen=None if ports is None else f"{'127.0.0.1' if inside else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
+        pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
         cuttable=cuttable,
         upnp=upnp,
         data_from=",".join(parse_hosts(data_from)),
@@ -178,23 +186,23 @@ def up(
         open_keys(http, None if is_local(http) else gateway_keys)
     sync_folder(folder)  # Warns of what the file system lacks. The children only log it.
     with up_note("", folder), local as net, up_note(net.address, folder):
-        what = f"{pnodes} PNode{'s' * (pnodes > 1)} of {threads} thread{'s' * (threads > 1)}"
+        summary = f"{pnodes} PNode{'s' * (pnodes > 1)} of {threads} thread{'s' * (threads > 1)}"
         if orchestrators > 1:
-            what = f"{orchestrators} orchestrators, {what}"
-        say(f"network at {net.address}: {what}, home {folder}" + (f", store {store}" if store else ""))
-        if not inside:
+            summary = f"{orchestrators} orchestrators, {summary}"
+        say(f"network at {net.address}: {summary}, home {folder}" + (f", store {store}" if store else ""))
+        if not loopback:
             say("others can join it:  dcnr invite")
         elif charter is not None:
             say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
         for child in net.gateways:
             say(offers(child.address))
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")
-        keeper = Restarter(net, warn)
+        restarter = Restarter(net, warn)
         while True:
             threading.Event().wait(WATCH_S)
             for child in net.orchestrators:
                 _report_store(child)
-            keeper.poll(time.monotonic())
+            restarter.poll(time.monotonic())
 
 
 def _report_start(child: Child) -> None:

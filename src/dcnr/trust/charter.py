@@ -1,4 +1,4 @@
-"""What a community has agreed on: its charter, and the rules by which a new version replaces it.
+"""The charter: a community's signed rules and roles, and the protocol by which a new version replaces it.
 
 The first charter founds a community: its sha256 is the community's id. Every later version names the one that it follows, and
 needs the signatures that both of them ask for: the threshold of the old keys and the threshold of its own (as the roots of The
@@ -81,7 +81,7 @@ class Charter:
     datasets: tuple[str, ...] | None = None
     """Ids of the datasets that may be used; ``None`` = all that a producer adds."""
     open: bool = False
-    """Whether joining needs no join key."""
+    """Whether machines may join without an invite."""
     limits: Mapping[str, int] = field(default_factory=dict)
     """Quotas of the community, by their names in :data:`LIMITS`."""
     protocol_min: int = 1
@@ -339,9 +339,9 @@ class Charters:
                 )
         elif own != self.community:
             raise Refused(f"this is the charter of the community {own}, expected {self.community}")
-        if strangers := signers.difference(*(one.keys for one in deciding)):
+        if outsiders := signers.difference(*(one.keys for one in deciding)):
             raise Refused(
-                f"version {charter.version} of the charter is signed by {min(strangers)}, which is not a key of a governor"
+                f"version {charter.version} of the charter is signed by {min(outsiders)}, which is not a key of a governor"
             )
         missing = [
             MissingSignatures(count=lacking, keys=tuple(key for key in one.keys if key not in signers))
@@ -412,14 +412,14 @@ def _successor(version: str, current: str, known: Mapping[str, Version]) -> Vers
 
 def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:
     """Returns the ids of these versions and of all their ancestors."""
-    found: set[str] = set()
+    ancestors: set[str] = set()
     waiting = list(versions)
     while waiting:
         one = waiting.pop()
-        if one not in found:
-            found.add(one)
+        if one not in ancestors:
+            ancestors.add(one)
             waiting.extend(known[one].charter.previous)
-    return found
+    return ancestors
 
 
 def _order(known: Mapping[str, Version]) -> Callable[[str], tuple[int, str]]:
@@ -439,7 +439,7 @@ def _field(value: dict[str, Any], name: str) -> Any:
 def _number(value: dict[str, Any], name: str, least: int) -> int:
     found = _field(value, name)
     if type(found) is not int or not least <= found <= NUMBER_MOST:
-        raise ValueError(f"{name}: expected a whole number from {least}, found {_abbreviated(found)}")
+        raise ValueError(f"{name}: expected an integer from {least}, found {_abbreviated(found)}")
     return found
 
 
@@ -495,7 +495,7 @@ def _limits(value: dict[str, Any]) -> dict[str, int]:
         raise ValueError(f"limits: expected an object, found {_abbreviated(found)}")
     for name, limit in found.items():
         if not name.isidentifier() or type(limit) is not int or not 0 <= limit <= NUMBER_MOST:
-            raise ValueError(f"limits: expected names with whole numbers, found {_abbreviated({name: limit})}")
+            raise ValueError(f"limits: expected names with integers, found {_abbreviated({name: limit})}")
     return found
 
 

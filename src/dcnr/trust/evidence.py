@@ -91,7 +91,7 @@ class Evidence:
         """Parses the description. Raises :class:`ProtocolError` if it is malformed."""
         try:
             value = json.loads(data)
-            found = Evidence(
+            return Evidence(
                 receipt=signed_from_json(value["receipt"]),
                 before=tuple(map(signed_from_json, value["before"])),
                 later=tuple(map(signed_from_json, value["later"])),
@@ -108,7 +108,6 @@ class Evidence:
             )
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
             raise ProtocolError(f"malformed evidence: {error}") from error
-        return found
 
     # --- what it says ---------------------------------------------------------------------------------------
 
@@ -151,9 +150,9 @@ class Evidence:
         name = f"PNode {account.peer[:12]}"
         own = (*self.before, self.receipt, *self.later)
         for before, after in pairwise(own):
-            found = Account.from_bytes(after.body)
-            if found.previous != hashlib.sha256(before.body).hexdigest():
-                raise ProtocolError(f"the receipt of {name} for step {found.step} does not follow the one before")
+            following = Account.from_bytes(after.body)
+            if following.previous != hashlib.sha256(before.body).hexdigest():
+                raise ProtocolError(f"the receipt of {name} for step {following.step} does not follow the one before")
         for receipt in (own[-1], *self.auditors):
             peer = Account.from_bytes(receipt.body).peer
             if not may_have(peer, receipt.key) or not is_signed(receipt, RECEIPT, verify):
@@ -249,8 +248,8 @@ def _read(body: bytes) -> AnyEvidence:
 
 def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
     """Returns a self-contained evidence file: the signed description, the sizes of the objects, and the objects."""
-    found = list(objects)
-    return b"".join((sealed, b"\n", json_bytes(list(map(len, found))), b"\n", *found))
+    contents = list(objects)
+    return b"".join((sealed, b"\n", json_bytes(list(map(len, contents))), b"\n", *contents))
 
 
 def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha256, bytes]]:

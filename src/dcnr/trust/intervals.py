@@ -53,8 +53,8 @@ class IntervalReceipts:
         if not signed or not may_have(peer, signed[-1].key) or not is_signed(signed[-1], RECEIPT, verify):
             raise ProtocolError(f"the receipt of PNode {peer} for step {self.last} has a wrong signature")
         for step, account in enumerate(accounts, self.first):
-            whose = account.session, account.peer, account.incarnation, account.instance, account.step, account.audit
-            if whose != (self.session, peer, incarnation, self.instance, step, ""):
+            identity = account.session, account.peer, account.incarnation, account.instance, account.step, account.audit
+            if identity != (self.session, peer, incarnation, self.instance, step, ""):
                 raise ProtocolError(f"PNode {peer} has given a receipt for something else in place of step {step}")
         for before, after in zip(signed, accounts[1:], strict=False):
             if after.previous != hashlib.sha256(before.body).hexdigest():
@@ -67,13 +67,13 @@ def contradictions(
 ) -> list[tuple[PeerId, PeerId, int]]:
     """Returns (sender, receiver, edge) wherever two PNodes have signed different hashes for the same tensor in a step. Connections check
     every hash, so one of them lies; only an audit can tell which. ``silent``: twins, which receive like their hosts but send nothing."""
-    found = []
+    pairs = []
     for receiver, account in accounts.items():
         for way, received in account.received.items():
             for sender, other in accounts.items():
                 if sender not in (receiver, *silent) and way in other.sent and other.sent[way] != received:
-                    found.append((sender, receiver, way[0]))
-    return found
+                    pairs.append((sender, receiver, way[0]))
+    return pairs
 
 
 def first_difference(claimed: Sequence[Account], computed: Sequence[Account]) -> int:

@@ -158,7 +158,7 @@ class AuditFailure:
             return f"for several audits in a row, the last one of {where}, it did not supply the data ({when})"
         check = f"; check the evidence with `dcnr trust check {self.evidence[:12]}`" if self.evidence else ""
         if self.session.startswith(SERVING):
-            return f"its answer to a question was wrong: other PNodes computed it again ({when}){check}"
+            return f"its response to an inference request was wrong: other PNodes computed it again ({when}){check}"
         return f"its results of {where} were wrong: other PNodes computed them again ({when}){check}"
 
 
@@ -363,13 +363,7 @@ class Ledger:
                 for peer, record in self.records.items()
             },
             "sessions": [
-                [
-                    session,
-                    {
-                        peer: [tally.steps, tally.audited_steps, tally.intervals, tally.audited_intervals]
-                        for peer, tally in tallies.items()
-                    },
-                ]
+                [session, {p: [t.steps, t.audited_steps, t.intervals, t.audited_intervals] for p, t in tallies.items()}]
                 for session, tallies in self.sessions.items()
             ],
             "settled": [
@@ -427,17 +421,17 @@ def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
     apart = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
     here = [*spans[len(apart) : len(spans) - len(later)], new]
-    found: list[_Span] = []
+    merged: list[_Span] = []
     for first, end in pairwise(sorted({edge for s in here for edge in (s.first, s.last + 1)})):
         reports = [(s.result, s.flops) for s in here if s.first <= first <= s.last]
         if not reports:
             continue
         result, flops = max(reports)
-        if found and (found[-1].last + 1, found[-1].result, found[-1].flops) == (first, result, flops):
-            found[-1] = replace(found[-1], last=end - 1)
+        if merged and (merged[-1].last + 1, merged[-1].result, merged[-1].flops) == (first, result, flops):
+            merged[-1] = replace(merged[-1], last=end - 1)
         else:
-            found.append(_Span(first=first, last=end - 1, result=result, flops=flops))
-    return *apart, *found, *later
+            merged.append(_Span(first=first, last=end - 1, result=result, flops=flops))
+    return *apart, *merged, *later
 
 
 def _shortened(spans: tuple[_Span, ...]) -> tuple[_Span, ...]:
@@ -449,8 +443,8 @@ def _shortened(spans: tuple[_Span, ...]) -> tuple[_Span, ...]:
 
 
 def _steps(spans: Iterable[_Span], results: Iterable[str]) -> int:
-    wanted = set(map(RESULTS.index, results))
-    return sum(s.last - s.first + 1 for s in spans if s.result in wanted)
+    indexes = set(map(RESULTS.index, results))
+    return sum(s.last - s.first + 1 for s in spans if s.result in indexes)
 
 
 def _credit(spans: Iterable[_Span]) -> int:
@@ -468,22 +462,22 @@ def _name(value: Any) -> str:
 
 def _count(value: Any, most: int = 2**63) -> int:
     if type(value) is not int or not 0 <= value < most:
-        raise ValueError(f"expected a whole number from 0 to {most}, found {str(value)[:100]!r}")
+        raise ValueError(f"expected an integer from 0 to {most}, found {str(value)[:100]!r}")
     return value
 
 
 def _record(parts: Any) -> PNodeRecord:
     credit, passed, withheld, until, failures = parts
-    found = PNodeRecord(
+    record = PNodeRecord(
         credit_flops=_count(credit, 2**200),
         passed=_count(passed),
         withheld=_count(withheld),
         failures=tuple(map(_failure, failures)),
         until_unix_s=_count(until, 2 * UNIX_S_MOST),
     )
-    if found.until_unix_s and not found.failures:
+    if record.until_unix_s and not record.failures:
         raise ValueError("a quarantine has no reason")
-    return found
+    return record
 
 
 def _failure(parts: Any) -> AuditFailure:

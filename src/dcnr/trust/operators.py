@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from dcnr.errors import ProtocolError, Refused
 from dcnr.model.graph import json_bytes
@@ -39,14 +39,7 @@ class OperatorCertificate:
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that the operator signs."""
-        return json_bytes(
-            {
-                "community": self.community,
-                "subject": self.subject,
-                "serial": self.serial,
-                "until_unix_s": self.until_unix_s,
-            }
-        )
+        return json_bytes(asdict(self))
 
 
 def read_certificate(body: bytes) -> OperatorCertificate:
@@ -62,7 +55,7 @@ def read_certificate(body: bytes) -> OperatorCertificate:
     if not (isinstance(community, str) and isinstance(subject, str)):
         raise ProtocolError("malformed certificate: community and subject are texts")
     if not all(type(number) is int and 0 <= number <= NUMBER_MOST for number in (serial, until_unix_s)):
-        raise ProtocolError("malformed certificate: serial and until_unix_s are whole numbers from 0 to 2^53")
+        raise ProtocolError("malformed certificate: serial and until_unix_s are integers from 0 to 2^53")
     return OperatorCertificate(community=community, subject=subject, serial=serial, until_unix_s=until_unix_s)
 
 

@@ -265,10 +265,10 @@ class Bookkeeper:
     def opened(
         self, step: int, microbatch: int, rows: Mapping[str, Sha256], valid_targets: Mapping[VNodeId, int]
     ) -> None:
-        found = self._of(step)
-        found.valid_targets.update(valid_targets)
+        pending = self._of(step)
+        pending.valid_targets.update(valid_targets)
         for column, sha256 in rows.items():
-            found.rows.setdefault(column, {})[microbatch] = sha256
+            pending.rows.setdefault(column, {})[microbatch] = sha256
 
     def closed(self, step: int) -> None:
         """Records that a segment has finished its last task for a microbatch."""
@@ -278,21 +278,17 @@ class Bookkeeper:
         self._of(step).losses.setdefault(cost, {})[microbatch] = loss.hex()
 
     def summarized(self, step: int, squares: Mapping[VNodeId, float], not_finite: Iterable[VNodeId]) -> None:
-        found = self._of(step)
-        found.squares.update(squares)
-        found.not_finite.update(not_finite)
+        pending = self._of(step)
+        pending.squares.update(squares)
+        pending.not_finite.update(not_finite)
 
     def updated(
-        self,
-        step: int,
-        grad_scale: float,
-        states: Iterable[tuple[VNodeId, Sha256]],
-        not_finite: Iterable[VNodeId] = (),
+        self, step: int, grad_scale: float, states: Iterable[tuple[VNodeId, Sha256]], not_finite: Iterable[VNodeId] = ()
     ) -> None:
-        found = self._of(step)
-        found.grad_scale = grad_scale
-        found.states.update(states)
-        found.not_finite.update(not_finite)
+        pending = self._of(step)
+        pending.grad_scale = grad_scale
+        pending.states.update(states)
+        pending.not_finite.update(not_finite)
 
     def complete(self) -> list[Account]:
         """Returns the accounts of the steps that have become complete since the last call, in order."""

@@ -21,18 +21,15 @@ class RecomputationPlan:
 
 
 def plan(entries: Iterable[Entry], commits: Iterable[int], first: int, last: int | None) -> RecomputationPlan:
-    """Round the range first..last outward to commits.
-
-    Raises :class:`NotFound` if there is no commit at the end of the range, and :class:`UsageError` if machines of several
-    numeric classes computed the range: their bits may differ and cannot be compared.
-    """
+    """Widens the steps first..last to the enclosing checkpoints. Raises :class:`NotFound` if none is at the end of the range, and
+    :class:`UsageError` if several numeric classes computed the range: their bits may differ and cannot be compared."""
     steps = sorted(commits)
     if not steps:
         raise NotFound("the session has no checkpoint yet, so there is nothing to verify")
-    wanted = max(first, steps[-1]) if last is None else last
-    if wanted > steps[-1]:
-        raise NotFound(f"no checkpoint at or after step {wanted}: the newest one is of step {steps[-1]}")
-    end = next(step for step in steps if step >= wanted)
+    target = max(first, steps[-1]) if last is None else last
+    if target > steps[-1]:
+        raise NotFound(f"no checkpoint at or after step {target}: the newest one is of step {steps[-1]}")
+    end = next(step for step in steps if step >= target)
     base = max((step for step in steps if step <= first and step < end), default=0)
     classes = classes_of(entries, base, end)
     if len(classes) > 1:
@@ -52,20 +49,20 @@ def classes_of(entries: Iterable[Entry], base: int, end: int) -> frozenset[str]:
 
     A placement from step b computes b+1 and on, until the next one, from step c, computes c+1 and on again.
     """
-    found: set[str] = set()
+    classes: set[str] = set()
     placements = [entry for entry in entries if entry.kind in PLACING]
     starts = [int(entry.body["folded"]["base"][0]) for entry in placements]
     for position, entry in enumerate(placements):
         begins = starts[position]
         ends = min([end, *starts[position + 1 :]])
         if max(begins, base) < ends:
-            found |= {Spot.from_json(spot).numeric_class for spot in entry.body["folded"]["placement"].values()}
-    return frozenset(found)
+            classes |= {Spot.from_json(spot).numeric_class for spot in entry.body["folded"]["placement"].values()}
+    return frozenset(classes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordedSteps:
-    """Everything, except the dataset's rows, that is needed to recompute the steps."""
+    """All data of a session, except its dataset, that is needed to recompute a range of steps and compare the results."""
 
     session: str
     record: bytes
@@ -122,20 +119,20 @@ def compared(
     recorded: RecordedSteps, states: Mapping[int, Mapping[str, str]], differences: Iterable[str]
 ) -> RecomputationVerdict:
     """The verdict on recomputed ``states`` (step of a commit to VNode to sha256). ``differences``: those of the losses."""
-    found = list(differences)
+    mismatches = list(differences)
     for step, expected_states in recorded.states.items():
         for vnode, sha256 in expected_states.items():
             here = states.get(step, {}).get(vnode)
             if here != sha256:
-                found.append(f"step {step}, VNode {vnode}: the session has {sha256}, recomputed {here}")
+                mismatches.append(f"step {step}, VNode {vnode}: the session has {sha256}, recomputed {here}")
     ours = {step: {v: s for v, s in each.items() if v in recorded.states[step]} for step, each in states.items()}
     return RecomputationVerdict(
         session=recorded.session,
         base_step=recorded.base_step,
         last_step=recorded.last_step,
         commits=tuple(sorted(recorded.states)),
-        equal=not found,
+        equal=not mismatches,
         sha256_network=combined(recorded.states),
         sha256_recomputed=combined(ours),
-        differences=tuple(found),
+        differences=tuple(mismatches),
     )

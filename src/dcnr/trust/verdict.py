@@ -60,11 +60,8 @@ class AuditorOutcome:
 def verdict(
     claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> str:
-    """The result of an audit; '' = another auditor is needed. ``outcomes``: all of the audited numeric class, or all of others.
-
-    :func:`decided` has the rule. That a PNode withholds data must be reported by a trusted auditor as well. Across classes, results agree
-    within the tolerance.
-    """
+    """Returns the result of an audit by the rule of :func:`decided`; '' = another auditor is needed. ``outcomes`` are all of the audited
+    numeric class, or all of others, which agree within the tolerance. Withheld data, too, must be reported by a trusted auditor."""
     computed = [outcome for outcome in outcomes if outcome.accounts]
     if not computed:
         return WITHHELD if is_withheld(outcomes) and any(is_trusted(o.auditor) for o in outcomes if o.withheld) else ""
@@ -96,8 +93,7 @@ def decided(
 def contradicts(
     claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> PeerId:
-    """A trusted auditor whose result differs from the claimed one, if none that is trusted has found the same; '' = there is none. Alone, it
-    accuses nobody."""
+    """Returns a trusted auditor that contradicts ``claimed``, unless a trusted one confirms it; else ''. Alone, it accuses nobody."""
     trusted = [outcome for outcome in outcomes if outcome.accounts and is_trusted(outcome.auditor)]
     return trusted[0].auditor if trusted and all(_differs(claimed, outcome) for outcome in trusted) else PeerId("")
 

@@ -74,12 +74,12 @@ def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
     """Compute on ``cores`` for ``seconds``, and check at most half of ``memory_bytes``. Raises :class:`ComputeError`."""
     share = int(memory_bytes * _MEMORY_SHARE / cores)
     environment = os.environ | ({} if can_fork() else variables(1, portable=False))
-    with FORK_SERVERS.hold(), tempfile.TemporaryFile() as complaints:
+    with FORK_SERVERS.hold(), tempfile.TemporaryFile() as stderr:
         children: list[ChildProcess] = []
         try:
             for _ in range(cores):
                 arguments = [str(seconds), str(share)]
-                children.append(FORK_SERVERS.popen(__name__, arguments, environment, complaints, PNODE))
+                children.append(FORK_SERVERS.popen(__name__, arguments, environment, stderr, PNODE))
             outputs = [child.stdout.read() for child in children if child.stdout is not None]
             codes = [child.wait() for child in children]
         finally:
@@ -90,10 +90,10 @@ def examine(seconds: float, cores: int, memory_bytes: int) -> StressResult:
                     if pipe is not None:
                         pipe.close()
         if code := next(filter(None, codes), 0):
-            complaints.seek(0)
-            last = complaints.read().decode(errors="replace").strip().splitlines()[-1:]
+            stderr.seek(0)
+            last = stderr.read().decode(errors="replace").strip().splitlines()[-1:]
             raise ComputeError(f"a computing process failed: {last[0] if last else f'exit {code}'}")
-    return judge([CoreReport(**json.loads(said)) for said in outputs])
+    return judge([CoreReport(**json.loads(output)) for output in outputs])
 
 
 def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
@@ -104,30 +104,30 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
     from dcnr.compute.numeric_class import kernels
 
     begun = time.monotonic()
-    pieces: list[memoryview] = []
+    blocks: list[memoryview] = []
     written: list[bytes] = []
-    while (len(pieces) + 1) * _BLOCK_BYTES <= memory_bytes and time.monotonic() - begun <= seconds * _WRITING_SHARE:
-        words: Any = np.random.Philox(key=len(pieces)).random_raw(_BLOCK_BYTES // 8)
-        pieces.append(memoryview(words))
-        written.append(hashlib.sha256(pieces[-1]).digest())
+    while (len(blocks) + 1) * _BLOCK_BYTES <= memory_bytes and time.monotonic() - begun <= seconds * _WRITING_SHARE:
+        words: Any = np.random.Philox(key=len(blocks)).random_raw(_BLOCK_BYTES // 8)
+        blocks.append(memoryview(words))
+        written.append(hashlib.sha256(blocks[-1]).digest())
     end = begun + seconds * (1 - _WRITING_SHARE)
     first, changed = kernels(), Counter[str]()
     rounds, memory_changed = 1, 0
     while time.monotonic() < end:
-        found = kernels()
-        changed.update(name for name, sha256 in found.items() if sha256 != first[name])
-        if pieces:
-            at = rounds % len(pieces)
-            memory_changed += hashlib.sha256(pieces[at]).digest() != written[at]
+        hashes = kernels()
+        changed.update(name for name, sha256 in hashes.items() if sha256 != first[name])
+        if blocks:
+            at = rounds % len(blocks)
+            memory_changed += hashlib.sha256(blocks[at]).digest() != written[at]
         rounds += 1
     memory_changed += sum(
-        hashlib.sha256(piece).digest() != sha256 for piece, sha256 in zip(pieces, written, strict=True)
+        hashlib.sha256(block).digest() != sha256 for block, sha256 in zip(blocks, written, strict=True)
     )
     return {
         "rounds": rounds,
         "kernels": first,
         "changed": dict(changed),
-        "memory_bytes": len(pieces) * _BLOCK_BYTES,
+        "memory_bytes": len(blocks) * _BLOCK_BYTES,
         "memory_changed": memory_changed,
     }
 
@@ -135,11 +135,11 @@ def _work(seconds: float, memory_bytes: int) -> dict[str, Any]:
 def main() -> int:
     try:
         prepare(1, portable=False)
-        found = _work(float(sys.argv[1]), int(sys.argv[2]))
+        report = _work(float(sys.argv[1]), int(sys.argv[2]))
     except DCNRError as error:
         sys.stderr.write(f"{error}\n")
         return 1
-    sys.stdout.write(json.dumps(found) + "\n")
+    sys.stdout.write(json.dumps(report) + "\n")
     return 0
 
 

@@ -52,12 +52,7 @@ def check_torch() -> Check:
     try:
         import torch
     except (ImportError, OSError) as error:
-        return Check(
-            name="torch",
-            found=str(error),
-            fix=f"{INSTALL_TORCH}. A PNode needs it",
-            fatal=True,
-        )
+        return Check(name="torch", found=str(error), fix=f"{INSTALL_TORCH}. A PNode needs it", fatal=True)
     return Check(name="torch", found=f"{torch.__version__}, {torch.backends.cpu.get_cpu_capability()}")
 
 
@@ -157,10 +152,8 @@ def check_network(given: str | None) -> Iterator[Check]:
 
 
 def check_clock(theirs: float, before: float, after: float) -> Check:
-    """Compare clocks. ``theirs`` was read between ``before`` and ``after`` of our clock, all in seconds.
-
-    Training does not depend on wall clocks, but invites, certificates, quarantines and stores do.
-    """
+    """Checks the skew to the orchestrator's clock, whose time ``theirs`` was read between ``before`` and ``after`` of ours (seconds).
+    Training does not depend on wall clocks, but invites, certificates, quarantines and stores do."""
     ahead = max(0.0, before - theirs) or min(0.0, after - theirs)
     ours, other = moment(after), moment(theirs)
     if abs(ahead) <= CLOCKS_APART_MOST_S:
@@ -197,12 +190,12 @@ def check_pairs(nodes: Sequence[NodeInfo]) -> Iterator[Check]:
     """Reports pairs of PNodes that recently failed to connect to each other, with the reason from each side."""
     reasons = {(node.descriptor.peer, other.peer): other.reason for node in nodes for other in node.unreachable}
     for pair in sorted({(min(pair), max(pair)) for pair in reasons}):
-        said = [
+        attempts = [
             f"{one[:12]} to {other[:12]}: {reasons.get((one, other), 'not tried')}" for one, other in (pair, pair[::-1])
         ]
         yield Check(
             name="pnode pair",
-            found=f"{pair[0][:12]} and {pair[1][:12]} could not meet. {'. '.join(said)}",
+            found=f"{pair[0][:12]} and {pair[1][:12]} could not meet. {'. '.join(attempts)}",
             fix="run `dcnr doctor` on both machines: it says how others reach them. Until they meet, they get neighbouring "
             "VNodes only if there is no other place",
         )
@@ -251,18 +244,18 @@ def _numeric(against: Path | None, json: bool) -> None:
         print_json(measure())
         return
     there = read(against)
-    found = compare(measure(), there)
+    comparison = compare(measure(), there)
     if json:
-        print_json(found)
-    elif found["equal"]:
+        print_json(comparison)
+    elif comparison["equal"]:
         say(f"equal: this machine and that of {against} are of one portable numeric class")
     else:
         say(f"not equal: this machine and that of {against} are of different portable numeric classes")
-        for fact in found["facts"]:
+        for fact in comparison["facts"]:
             say(f"  only one machine has {fact}")
-        for name in found["differ"]:
+        for name in comparison["differ"]:
             say(f"  the results of kernel {name} differ")
-    if not found["equal"]:
+    if not comparison["equal"]:
         raise typer.Exit(EXIT_FAILURE)
 
 
@@ -290,7 +283,7 @@ def doctor(
             help="Only check whether all cores, and up to half of the free memory, always give the same results.",
         ),
     ] = False,
-    minutes: Annotated[float, typer.Option(min=0.0, help="With --compute: how long.")] = 1.0,
+    minutes: Annotated[float, typer.Option(min=0.0, help="With --compute: duration of the test.")] = 1.0,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:

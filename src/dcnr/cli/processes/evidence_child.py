@@ -157,26 +157,26 @@ class Rerun:
         sha256 = self._account.rows[column][self._microbatch]
         return self._tensor(TensorRef(handle=Handle(0), shape=(self._rows_each, *shape), dtype=dtype, digest=sha256))
 
-    def _tensor(self, wanted: TensorRef) -> TensorRef:
-        data = self._objects[Sha256(wanted.digest or "")]
-        tensor = self._table.backend.empty(wanted.shape, wanted.dtype)
+    def _tensor(self, ref: TensorRef) -> TensorRef:
+        data = self._objects[Sha256(ref.digest or "")]
+        tensor = self._table.backend.empty(ref.shape, ref.dtype)
         view = self._table.backend.view(tensor)
         if len(view) != len(data):
             raise ComputeError(f"an object of the evidence has {len(data)} bytes, expected {len(view)}")
         view[:] = data
-        return replace(wanted, handle=self._table.put(tensor))
+        return replace(ref, handle=self._table.put(tensor))
 
 
 def differences(claimed: Account, computed: Account, network: Network) -> list[str]:
     """Describes each result in which two accounts differ. Raises :class:`ComputeError` if they cover different VNodes."""
     if (claimed.after.keys(), claimed.sent.keys()) != (computed.after.keys(), computed.sent.keys()):
         raise ComputeError("the evidence names other VNodes than the PNode has signed")
-    found = [f"the weights of VNode {v}" for v, sha256 in computed.after.items() if claimed.after.get(v) != sha256]
-    found += [
+    wrong = [f"the weights of VNode {v}" for v, sha256 in computed.after.items() if claimed.after.get(v) != sha256]
+    wrong += [
         f"the norm of the gradient of VNode {v}" for v, s in computed.squares.items() if claimed.squares.get(v) != s
     ]
-    found += [f"the loss of VNode {v}" for v, losses in computed.losses.items() if claimed.losses.get(v) != losses]
-    found += [
+    wrong += [f"the loss of VNode {v}" for v, losses in computed.losses.items() if claimed.losses.get(v) != losses]
+    wrong += [
         f"whether the gradients and weights of VNode {v} are finite"
         for v in sorted(computed.not_finite ^ claimed.not_finite)
     ]
@@ -184,8 +184,8 @@ def differences(claimed: Account, computed: Account, network: Network) -> list[s
         if claimed.sent.get((edge, direction)) != hashes:
             ends = network.definition.edges[edge]
             what = "activations" if direction is m.Direction.FORWARD else "gradients"
-            found.append(f"the {what} between VNodes {ends.source} and {ends.target}")
-    return found
+            wrong.append(f"the {what} between VNodes {ends.source} and {ends.target}")
+    return wrong
 
 
 def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
@@ -197,9 +197,9 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     from dcnr.inference.model_runner import load
     from dcnr.inference.serving_class import find_kernels
 
-    answer, found = evidence.answer, find_kernels(evidence.precision).serving_class
-    if found != answer.serving_class:
-        return {"serving_class": found}
+    answer, serving_class = evidence.answer, find_kernels(evidence.precision).serving_class
+    if serving_class != answer.serving_class:
+        return {"serving_class": serving_class}
     ask = answer.question
     with tempfile.TemporaryDirectory(prefix="dcnr-weights-") as folder:
         for sha256, data in objects.items():
@@ -223,12 +223,12 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
     try:
         check_question(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
     except UsageError as error:
-        raise ComputeError(f"the answer cannot be computed: {error}") from error
+        raise ComputeError(f"the response cannot be computed: {error}") from error
     tokens: list[int] = []
     engine.add_request(0, ask, resample=len(answer.tokens))
     while engine.ready:
         tokens += (token for _, part in engine.step(model)[1] for token in part.tokens)
-    return {"serving_class": found, "tokens": tokens}
+    return {"serving_class": serving_class, "tokens": tokens}
 
 
 def check(path: Path, threads: int) -> dict[str, object]:
@@ -241,12 +241,12 @@ def check(path: Path, threads: int) -> dict[str, object]:
         return summed_again(evidence, objects)
     from dcnr.compute.environment import measure_kernels
 
-    found, _, _ = measure_kernels(evidence.threads, evidence.portable)
-    if found != evidence.account.numeric_class:
-        return {"numeric_class": found}
+    numeric_class, _, _ = measure_kernels(evidence.threads, evidence.portable)
+    if numeric_class != evidence.account.numeric_class:
+        return {"numeric_class": numeric_class}
     rerun = Rerun(evidence, objects)
     computed = rerun.run()
-    return {"numeric_class": found, "differences": differences(evidence.account, computed, rerun.network)}
+    return {"numeric_class": numeric_class, "differences": differences(evidence.account, computed, rerun.network)}
 
 
 def main() -> int:

@@ -41,9 +41,9 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[st
     claimed, record = evidence.account, Record.from_bytes(evidence.record)
     table = CountedTable(TorchBackend())
     run = ModelExecutor(table, _Objects(objects)).execute
-    found = run(tasks.Measure(portable=evidence.portable)).numeric_class
-    if found != claimed.numeric_class:
-        return {"numeric_class": found}
+    numeric_class = run(tasks.Measure(portable=evidence.portable)).numeric_class
+    if numeric_class != claimed.numeric_class:
+        return {"numeric_class": numeric_class}
     opened: tasks.Opened = run(
         tasks.Open(
             session=claimed.session,
@@ -85,4 +85,4 @@ def summed_again(evidence: WrongSum, objects: Mapping[Sha256, bytes]) -> dict[st
     written: tasks.Sliced = run(tasks.WriteSum(step=claimed.step, slices=len(claimed.digests), digests=True))
     if written.digests != claimed.digests:
         differences.insert(0, "the sum of the gradients")
-    return {"numeric_class": found, "differences": differences}
+    return {"numeric_class": numeric_class, "differences": differences}

@@ -38,8 +38,8 @@ def run_child(
     loaded = None if kernels else computing(threads, portable)
     environment = os.environ | ({} if loaded is not None and can_fork() else variables(threads, portable))
     environment |= kernels or {}
-    with tempfile.TemporaryFile() as complaints, FORK_SERVERS.hold():
-        process = FORK_SERVERS.popen(module, [*map(str, arguments)], environment, complaints, loaded)
+    with tempfile.TemporaryFile() as stderr, FORK_SERVERS.hold():
+        process = FORK_SERVERS.popen(module, [*map(str, arguments)], environment, stderr, loaded)
         assert process.stdin is not None
         assert process.stdout is not None
         over, hung = threading.Event(), list[str]()
@@ -55,8 +55,8 @@ def run_child(
         if hung:
             raise ComputeError(f"recomputing failed: {hung[0]}. Run the command again")
         if code != 0:
-            complaints.seek(0)
-            last = complaints.read().decode(errors="replace").strip().splitlines()[-1:]
+            stderr.seek(0)
+            last = stderr.read().decode(errors="replace").strip().splitlines()[-1:]
             raise ComputeError(f"recomputing failed: {last[0] if last else f'exit {code}'}")
 
 
@@ -74,7 +74,7 @@ def _kill_if_hung(process: ChildProcess, over: threading.Event, reasons: list[st
 
 
 def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> RecordedSteps:
-    """Fetch record, log, commits and the states of the base from the network. Raises the errors of :func:`plan`."""
+    """Fetches a session's record, log, checkpoint hashes and starting states from the network. Raises the errors of :func:`plan`."""
     files = run.files()
     entries = [Entry.from_bytes(entry) for entry in files.entries]
     planned = plan(entries, (c.step for c in files.commits), first, last)
@@ -123,10 +123,8 @@ def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, 
 def recompute(
     address: str, recorded: RecordedSteps, on_step: Callable[[int, bool], None] | None = None
 ) -> RecomputationVerdict:
-    """Compute the steps in a child process with the class's environment and compare.
-
-    ``on_step`` is called with (step, whether the loss is equal) for each step. Raises :class:`ComputeError` if the child fails.
-    """
+    """Recomputes the steps in a child process of their numeric class, and compares the bits. Calls ``on_step`` with each step and whether
+    its loss is equal. Raises :class:`ComputeError` if the child fails."""
     differences: list[str] = []
     states: dict[int, dict[str, str]] = {}
     for line in _child(address, recorded):

@@ -76,15 +76,15 @@ def _emit(line: dict[str, Any]) -> None:
 
 
 def recompute(folder: Path) -> None:
-    """Train from the base to the last commit and print every loss, and every state's sha256 at every commit."""
+    """Trains from the base step to the last checkpoint, and prints every loss and, at each checkpoint, every state's sha256."""
     request = json.loads((folder / "request.json").read_text())
     from dcnr.compute.environment import measure_kernels
     from dcnr.oracle import Trainer
 
-    found, _, _ = measure_kernels(request["threads"], request["portable"])
-    if found != request["numeric_class"]:
+    numeric_class, _, _ = measure_kernels(request["threads"], request["portable"])
+    if numeric_class != request["numeric_class"]:
         raise UsageError(
-            f"this machine has numeric class {found[:8]}, but the steps were computed by class {request['numeric_class'][:8]}. "
+            f"this machine has numeric class {numeric_class[:8]}, but the steps were computed by class {request['numeric_class'][:8]}. "
             "Nothing was compared. Verify on a machine with the same processor and torch (`dcnr doctor` shows both)"
         )
     record = Record.from_bytes((folder / "record.json").read_bytes())

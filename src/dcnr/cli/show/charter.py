@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import json
 import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.cli.identity import open_identity
+from dcnr.cli.identity import own_key
 from dcnr.cli.show.output import say, warn
 
 if TYPE_CHECKING:
@@ -28,15 +29,12 @@ WIDTH = 15
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    import json
-
-    found: dict[str, Any] = json.loads(charter.to_bytes())
-    return found
+    return dict(json.loads(charter.to_bytes()))
 
 
 def print_charter(draft: Draft) -> None:
     newest = draft.newest
-    charter, me = newest.charter, _own_key()
+    charter, me = newest.charter, own_key()
     rows: list[tuple[str, Iterable[str]]] = [
         ("community", [draft.charters.community]),
         ("name", [charter.name]),
@@ -51,13 +49,6 @@ def print_charter(draft: Draft) -> None:
             say(f"{'' if number else name:<{WIDTH}}{text}")
 
 
-def _own_key() -> str:
-    """Returns the user's public key, or '' if there is none yet."""
-    from dcnr.roles.process import client_key
-
-    return open_identity().key.hex() if client_key().exists() else ""
-
-
 def _entries(entries: tuple[str, ...] | None, me: str) -> Iterable[str]:
     if entries is None:
         return ["all that producers add"]
@@ -66,16 +57,12 @@ def _entries(entries: tuple[str, ...] | None, me: str) -> Iterable[str]:
 
 def _settings(charter: Charter) -> dict[str, str]:
     """The settings that are not lists, in words."""
-    day = (
-        "never"
-        if charter.expires is None
-        else f"{datetime.datetime.fromtimestamp(charter.expires, datetime.UTC):%Y-%m-%d}"
-    )
+    expires = None if charter.expires is None else datetime.datetime.fromtimestamp(charter.expires, datetime.UTC)
     return {
         "name": charter.name,
         "joining": "open to everybody" if charter.open else "by invite",
         "limits": ", ".join(f"{name}={limit}" for name, limit in sorted(charter.limits.items())) or "none",
-        "expires": day,
+        "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",
         "protocol": f"version {charter.protocol_min} or later",
         "test network": "yes, PNodes may give wrong results on purpose" if charter.test else "no",
     }

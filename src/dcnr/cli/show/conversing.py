@@ -28,7 +28,7 @@ class Terminal:
     def __init__(self, loop: LoopThread, conversation: Conversation) -> None:
         self._loop = loop
         self._conversation = conversation
-        self._person = sys.stdin.isatty()
+        self._interactive = sys.stdin.isatty()
         if isinstance(sys.stdin, io.TextIOWrapper):
             sys.stdin.reconfigure(errors="replace")  # No tokenizer reads half a character.
         with suppress(ImportError):  # With it, arrow keys change the line and bring former ones back.
@@ -45,7 +45,7 @@ class Terminal:
                     interrupted = False  # Also if Ctrl-C comes just after the answer.
                     interrupted = self._answer(question.strip())
             except KeyboardInterrupt:
-                if not self._person:
+                if not self._interactive:
                     raise
                 if interrupted:
                     warn("")
@@ -55,7 +55,7 @@ class Terminal:
 
     def _read(self) -> str | None:
         """Reads the user's next message; ``None`` at the end of the input."""
-        if not self._person:
+        if not self._interactive:
             return sys.stdin.readline() or None
         try:
             return input("> " if sys.stdout.isatty() else "")
@@ -74,15 +74,15 @@ class Terminal:
                         waiting.close()
                     shown.add(part)
         except KeyboardInterrupt:
-            if not self._person:
+            if not self._interactive:
                 raise
             shown.finish = STOPPED
         except DCNRError as error:
-            if not self._person:
+            if not self._interactive:
                 raise
             warn(f"{shown.line_end}error: {error}")
             return False
-        if shown.line_end or not self._person:
+        if shown.line_end or not self._interactive:
             sys.stdout.write("\n")
             sys.stdout.flush()
         _remark(shown.summary)
@@ -100,7 +100,7 @@ class _StreamedResponse:
         self._written = 0
         self._tokens = self._first_tokens = 0
         self._first_s = self._last_s = 0.0
-        self._strangers: frozenset[str] = frozenset()
+        self._untrusted: frozenset[str] = frozenset()
 
     def add(self, part: Part) -> None:
         if part.tokens:
@@ -109,7 +109,7 @@ class _StreamedResponse:
                 self._first_s, self._first_tokens = self._last_s, part.tokens
             self._tokens += part.tokens
         self.finish = part.finish
-        self._strangers |= part.strangers
+        self._untrusted |= part.strangers
         self._text += strip_controls(part.text)
         # Many responses begin or end with whitespace, which only separates them from other messages in the prompt.
         visible = self._text.strip()
@@ -126,12 +126,12 @@ class _StreamedResponse:
     @property
     def summary(self) -> str:
         """Status line with the response's length and decode speed, which excludes the time to first token."""
-        said = f"{self._tokens} token{'s' * (self._tokens != 1)}"
+        text = f"{self._tokens} token{'s' * (self._tokens != 1)}"
         if self._last_s > self._first_s:
-            said += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
-        said += {STOPPED: ", stopped", LENGTH: ", cut off: no more were allowed"}.get(self.finish, "")
-        names = " and ".join(map(invented, sorted(self._strangers)))
-        return said + (f", written by {names}, which no operator certifies" if names else "")
+            text += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
+        text += {STOPPED: ", stopped", LENGTH: ", cut off: no more were allowed"}.get(self.finish, "")
+        names = " and ".join(map(invented, sorted(self._untrusted)))
+        return text + (f", written by {names}, which no operator certifies" if names else "")
 
 
 def _busy() -> AbstractContextManager[object]:

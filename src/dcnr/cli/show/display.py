@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import typer
 
@@ -44,24 +44,21 @@ class EventLines:
         return printable(self._names.in_text(line))
 
 
-class SessionView(Protocol):
-    """Renderer of a session's events: JSON lines, plain lines or a progress bar."""
+class SessionView:
+    """Base class of the renderers of a session's events: JSON lines, plain lines or a progress bar."""
 
-    def __enter__(self) -> SessionView: ...
-
-    def __exit__(self, *_: object) -> None: ...
-
-    def show(self, event: SessionEvent) -> None: ...
-
-
-class JsonView:
-    """Prints every event as one JSON line."""
-
-    def __enter__(self) -> JsonView:
+    def __enter__(self) -> SessionView:
         return self
 
     def __exit__(self, *_: object) -> None:
         return None
+
+    def show(self, event: SessionEvent) -> None:
+        raise NotImplementedError
+
+
+class JsonView(SessionView):
+    """Prints every event as one JSON line."""
 
     def show(self, event: SessionEvent) -> None:
         if isinstance(event, Other):
@@ -70,19 +67,13 @@ class JsonView:
             print_json({"event": event.kind, **event.data()})
 
 
-class PlainView:
+class PlainView(SessionView):
     """Prints plain lines, about twenty for the steps of a session."""
 
     def __init__(self, steps: int, lines: EventLines, done: int) -> None:
         self._meter = Meter(steps, done)
         self._lines = lines
         self._every = max(1, steps // 20)
-
-    def __enter__(self) -> PlainView:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        return None
 
     def show(self, event: SessionEvent) -> None:
         self._meter.take(event)
@@ -92,7 +83,7 @@ class PlainView:
             say(line)
 
 
-class BarView:
+class BarView(SessionView):
     """Shows a progress bar with figures, and event lines above it."""
 
     def __init__(self, steps: int, lines: EventLines, done: int) -> None:
@@ -145,9 +136,8 @@ def follow(
     nodes: Callable[[], Iterable[NodeInfo]] = tuple,
     done: int = 0,
 ) -> bool:
-    """Show a session's events until it ends. Exceptions of the iteration are passed on. Returns False if the session was
-    suspended for another reason than a user's request. ``nodes`` asks the network for its PNodes. ``done``: number of steps that were
-    done before."""
+    """Shows a session's events until it ends, passing on exceptions of the iteration. Returns False if it was suspended other than by a
+    user's request. ``nodes`` asks the network for its PNodes. ``done``: number of steps that were done before."""
     event: SessionEvent | None = None
     with view(steps, json, nodes, done) as shown:
         for event in events:
@@ -164,12 +154,8 @@ def follow_or_detach(
     nodes: Callable[[], Iterable[NodeInfo]] = tuple,
     done: int = 0,
 ) -> bool:
-    """Follow a session to its end. Ctrl-C leaves it running, prints how to follow it again, and returns False. If it was
-    suspended because of a problem, exit with 1.
-
-    With ``log_dir``, start from the first step that is not in its files. ``nodes`` asks the network for its PNodes.
-    ``done``: number of steps that were done before.
-    """
+    """Runs :func:`follow` to the session's end, with ``log_dir`` from the first step that is not in its files. Ctrl-C leaves the session
+    running, prints how to follow it again, and returns False. Exits with 1 if it was suspended because of a problem."""
     where = f" --network {quote(network)}" if network else ""
     kept = f" --log-dir {quote(str(log_dir))}" if log_dir is not None else ""
     again = f"dcnr session follow {run.id}{where}{kept}"

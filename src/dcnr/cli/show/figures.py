@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from dcnr.session.recipe import Recipe
 
 
-def as_json(network: Network, found: Figures, recipe: Recipe, window: int) -> dict[str, Any]:
+def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> dict[str, Any]:
     """The complete analysis as one JSON document."""
     edges = network.definition.edges
     return {
@@ -28,12 +28,12 @@ def as_json(network: Network, found: Figures, recipe: Recipe, window: int) -> di
         "rows_per_microbatch": recipe.rows,
         "window": window,
         "optimizer": recipe.optimizer.kind,
-        "tokens_per_row": found.tokens_per_row,
-        "flops_per_token": found.flops_per_token,
-        **_part(found.total),
-        "vnodes": [_vnode(network, part) for part in found.vnodes],
+        "tokens_per_row": stats.tokens_per_row,
+        "flops_per_token": stats.flops_per_token,
+        **_part(stats.total),
+        "vnodes": [_vnode(network, part) for part in stats.vnodes],
         "kernel_groups": [
-            {"index": index, "vnodes": list(part.vnodes), **_part(part)} for index, part in enumerate(found.groups)
+            {"index": index, "vnodes": list(part.vnodes), **_part(part)} for index, part in enumerate(stats.groups)
         ],
         "edges": [
             {
@@ -46,7 +46,7 @@ def as_json(network: Network, found: Figures, recipe: Recipe, window: int) -> di
                 "bytes_per_microbatch": edge.bytes_per_microbatch,
                 "gradient": edge.gradient,
             }
-            for edge in found.edges
+            for edge in stats.edges
         ],
     }
 
@@ -82,12 +82,12 @@ def _by_holder(memory: Memory) -> list[tuple[str, int]]:
     return [(field.name, getattr(memory, field.name)) for field in fields(memory)]
 
 
-def print_figures(network: Network, found: Figures, recipe: Recipe, window: int) -> None:
+def print_figures(network: Network, stats: Figures, recipe: Recipe, window: int) -> None:
     """Print the totals, then tables of VNodes, of kernel groups with several VNodes, and of edges."""
-    total = found.total
+    total = stats.total
     per_token = tokens = ""
-    if found.tokens_per_row > 1:
-        per_token, tokens = f"{number(found.flops_per_token)} per token, ", f" of {found.tokens_per_row} tokens"
+    if stats.tokens_per_row > 1:
+        per_token, tokens = f"{number(stats.flops_per_token)} per token, ", f" of {stats.tokens_per_row} tokens"
     print_fields(
         {
             "model": f"{network.definition.name}, {network.id[:12]}",
@@ -113,17 +113,17 @@ def print_figures(network: Network, found: Figures, recipe: Recipe, window: int)
                 _outputs(network.vnodes[part.vnodes[0]].outputs),
                 *_cells(part),
             )
-            for part in found.vnodes
+            for part in stats.vnodes
         ),
     )
-    several = [(index, part) for index, part in enumerate(found.groups) if len(part.vnodes) > 1]
+    several = [(index, part) for index, part in enumerate(stats.groups) if len(part.vnodes) > 1]
     if several:
         say("")
         print_table(
             ("kernel group", "vnodes", "parameters", "FLOPs/row", "training", "serving"),
             ((index, _span(part.vnodes), *_cells(part)) for index, part in several),
         )
-    if found.edges:
+    if stats.edges:
         say("")
         edges = network.definition.edges
         print_table(
@@ -136,7 +136,7 @@ def print_figures(network: Network, found: Figures, recipe: Recipe, window: int)
                     size(edge.bytes_per_microbatch),
                     "the same" if edge.gradient else "-",
                 )
-                for edge in found.edges
+                for edge in stats.edges
             ),
         )
 
@@ -153,12 +153,7 @@ def _spent(memory: Memory) -> str:
 
 
 def _cells(part: Part) -> tuple[str, ...]:
-    return (
-        f"{part.parameters:,}",
-        number(part.flops_per_row),
-        size(part.training.total),
-        size(part.serving.total),
-    )
+    return (f"{part.parameters:,}", number(part.flops_per_row), size(part.training.total), size(part.serving.total))
 
 
 def _span(vnodes: tuple[VNodeId, ...]) -> str:

@@ -139,13 +139,13 @@ class EventRecorder:
                 if self._meter.per_s:
                     scalars[f"train/{self._meter.unit}_per_s"] = self._meter.per_s
             case Evaluated():
-                found = {
+                scores = {
                     "loss": event.loss,
                     "perplexity": event.perplexity,
                     "accuracy": event.accuracy,
                     f"top_{event.top_k}_accuracy": event.top_k_accuracy,
                 }
-                scalars = {f"validation/{name}": value for name, value in found.items() if value is not None}
+                scalars = {f"validation/{name}": value for name, value in scores.items() if value is not None}
             case _:
                 return
         if self._scalars is None:

@@ -72,17 +72,22 @@ def print_json(value: Any) -> None:
     say(json.dumps(value, ensure_ascii=False, separators=(", ", ": ")))
 
 
+def print_result(json: bool, value: Any, line: str) -> None:
+    """Prints a command's result: ``value`` as JSON if ``json`` is set, otherwise ``line``."""
+    if json:
+        print_json(value)
+    else:
+        say(line)
+
+
 def printable(text: str) -> str:
     """The text without characters that would end the line or move a terminal's cursor."""
     return text if text.isprintable() else repr(text)[1:-1]
 
 
 def print_table(columns: Iterable[str], rows: Iterable[Iterable[object]], brief: int | None = None) -> None:
-    """Print a plain table, one row per line. Without ``--verbose``, it has only the first ``brief`` columns.
-
-    On a terminal, the table fits its width: long cells continue on the next line. Tables of more than :data:`FOLDED_MOST` rows are
-    not fitted, because that takes seconds.
-    """
+    """Prints a plain table; without ``--verbose``, only its first ``brief`` columns. On a terminal, long cells are wrapped to fit its
+    width, unless there are more than :data:`FOLDED_MOST` rows, which would take seconds."""
     most = None if Verbose.on else brief
     header, *body = ([printable(str(cell)) for cell in islice(row, most)] for row in (columns, *rows))
     if not sys.stdout.isatty() or len(body) > FOLDED_MOST:
@@ -128,8 +133,10 @@ def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     sizes = [[len(cell) if cell.isascii() else cell_len(cell) for cell in row] for row in rows]
     widths = [max(column) for column in zip(*sizes, strict=True)]
     return [
-        "  ".join(cell + " " * (width - size) for cell, size, width in zip(row, found, widths, strict=True)).rstrip()
-        for row, found in zip(rows, sizes, strict=True)
+        "  ".join(
+            cell + " " * (width - size) for cell, size, width in zip(row, cell_sizes, widths, strict=True)
+        ).rstrip()
+        for row, cell_sizes in zip(rows, sizes, strict=True)
     ]
 
 

@@ -28,7 +28,7 @@ def predictions(net: Client, outputs: Outputs) -> dict[str, list[str]]:
     if not labels:
         return {}
     definition = applied(net.network(record.network)[1], record.recipe.columns)
-    found: dict[str, list[str]] = {}
+    predicted: dict[str, list[str]] = {}
     for cost in definition.costs:
         sources = {edge.source for edge in definition.edges if edge.target == cost.node_id}
         for output in definition.outputs:
@@ -36,5 +36,5 @@ def predictions(net: Client, outputs: Outputs) -> dict[str, list[str]]:
                 names = labels[cost.target]
                 # A model may have more classes than the dataset.
                 best = outputs[output.name][:, : len(names)].argmax(axis=1)
-                found[cost.target] = [names[number] for number in best.tolist()]
-    return found
+                predicted[cost.target] = [names[number] for number in best.tolist()]
+    return predicted

@@ -13,21 +13,13 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None] | None]:
     if not sys.stderr.isatty():
         yield None
         return
+    from rich import progress
     from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        DownloadColumn,
-        Progress,
-        TaskID,
-        TextColumn,
-        TimeRemainingColumn,
-        TransferSpeedColumn,
-    )
 
-    columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())
-    console = Console(stderr=True, highlight=False)
-    with Progress(*columns, TimeRemainingColumn(), console=console, transient=True) as bar:
-        tasks: dict[str, TaskID] = {}
+    columns = (progress.BarColumn(), progress.DownloadColumn(), progress.TransferSpeedColumn())
+    label, console = progress.TextColumn("{task.description}"), Console(stderr=True, highlight=False)
+    with progress.Progress(label, *columns, progress.TimeRemainingColumn(), console=console, transient=True) as bar:
+        tasks: dict[str, progress.TaskID] = {}
 
         def show(doing: str, done: int, total: int) -> None:
             if doing not in tasks:

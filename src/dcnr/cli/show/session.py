@@ -67,16 +67,16 @@ def audits_in_words(audits: dict[str, Any]) -> dict[str, str]:
         return {"audits": "none: no step is settled yet, or the network has no community", **not_possible}
     share = audits["audited_steps"] / audits["steps"]
     if audits["audited_steps"] == audits["steps"]:
-        found = "certainly, because other PNodes have computed all these steps, too"
+        detection = "certainly, because other PNodes have computed all these steps, too"
     else:
-        found = (
+        detection = (
             f"with a probability of {audits['found_if_one_of_10']:.1%} if one of 10 intervals is wrong, and of "
             f"{audits['found_if_one_of_100']:.1%} if one of 100 is"
         )
     return {
         "audits": f"{audits['audited_steps']:,} of {audits['steps']:,} settled steps ({share:.1%}), counted for each PNode",
         **not_possible,
-        "wrong results are found": found,
+        "wrong results are found": detection,
     }
 
 

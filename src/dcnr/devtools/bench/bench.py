@@ -97,7 +97,7 @@ def bench(
         ),
     ] = None,
 ) -> None:
-    """Measure this machine. Prints one JSON line per figure, with raw samples. Takes minutes; end other programs first."""
+    """Run a benchmark on this machine. Prints one JSON line per figure, with raw samples. Takes minutes; end other programs first."""
     if name not in BENCHMARKS:
         raise UsageError(f"unknown benchmark {name!r}: {', '.join(BENCHMARKS)}")
     options = {

@@ -42,7 +42,7 @@ def demo(
         bool, typer.Option("--liar", help="Do not kill a PNode. Instead, one gives wrong results, and is caught.")
     ] = False,
 ) -> None:
-    """Train a small language model while a PNode is killed, or while one lies.
+    """Train a small language model while a PNode is killed or lies.
 
     Three PNodes train it, and one is killed halfway. At the end, steps are recomputed to check that no bit was lost.
     """
