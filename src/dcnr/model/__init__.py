@@ -1,1 +1,1 @@
-"""Networks as data: definition, checks, node types, estimates. Nothing here does input or output."""
+"""Models as data: the graph, its validation, node types, and memory and compute estimates. Only :mod:`dcnr.model.io` does I/O."""

@@ -1,7 +1,6 @@
-"""Checks a definition and derives everything that :mod:`dcnr.model.network` describes.
+"""Validates a model definition and derives the :class:`~dcnr.model.network.Network` from it, in O(n log n) of its nodes and edges.
 
-Everything is a pure function of the definition. So is what can reach a bit of a weight: kernel groups, and orders of sums.
-Everything is linear in nodes and edges, up to a logarithm.
+The result is a pure function of the definition, including all that can affect the bits of weights: kernel groups and summation orders.
 """
 
 from __future__ import annotations
@@ -22,11 +21,9 @@ from dcnr.model.types import NAMED_MOST, fewer
 
 
 def analyse(definition: Definition) -> Network:
-    """Check and annotate. Raises :class:`~dcnr.errors.InvalidNetwork` with all problems, each naming node id and
-    position.
+    """Validate and annotate a definition. Raises :class:`~dcnr.errors.InvalidNetwork` with all problems, each with node id and position.
 
-    The result's ``definition`` is the canonical one (types by their first name, config values in their declared types,
-    defaults left out, inputs spelled out), and its id is the network's.
+    The result has the canonical definition (primary type names, typed config without defaults, explicit inputs), whose hash is its id.
     """
     checks = Checks(definition)
     order = checks.run()
@@ -40,12 +37,12 @@ def analyse(definition: Definition) -> Network:
 
 
 def _group(checks: Checks) -> tuple[list[int], list[list[int]]] | None:
-    """Group of each node, and the members of each group in topological order; groups in topological order."""
+    """Returns the kernel group of each node and the members of each group, all in topological order; ``None`` if groups form a cycle."""
     required = [None if s is None else required_group(s) for s in checks.settings]
     piece = kernel_groups.kernel_pieces(required, checks.pairs)
     count = len(checks.nodes)
     between = [(piece[a], piece[b]) for a, b in checks.pairs if piece[a] != piece[b]]
-    # Positions that stand for no piece are isolated in this graph and are skipped below.
+    # Positions that represent no kernel group are isolated in this graph, and are skipped below.
     order = kernel_groups.topological_order(count, between)
     if len(order) < count:
         cycle = kernel_groups.find_cycle(count, between, order)
@@ -159,7 +156,7 @@ def _gradient_edges(
 ) -> frozenset[int]:
     found: set[int] = set()
     trained = [False] * len(checks.nodes)
-    """A trainable parameter is read here or upstream."""
+    """Per node, whether it or a node upstream reads a trainable parameter."""
     for position in order:
         trained[position] = checks.nodes[position].id in summing or any(
             trained[checks.position[checks.given.edges[edge].source]]

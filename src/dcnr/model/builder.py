@@ -1,6 +1,4 @@
-"""A network written in Python: every call adds a node and is checked at once, at the caller's line.
-
-::
+"""Builds a model in Python: every call adds a node and is validated at once, with errors at the caller's line. ::
 
     g = Graph("mine")
     x = g.input("tokens", [128], "int64")
@@ -10,9 +8,9 @@
         h = residual + g.attention(g.layernorm(inner), num_heads=8, head_dim=32)
     g.cost("ce_logits", g.linear(h, tie="tok"), target="targets")
 
-Every type of the catalogue is a method: tensors first, then config keys. What follows from the tensors (``in_dim``, ``dim``,
-``seq_len``) may be left out; a ``linear`` with ``tie`` has no bias unless it is asked for. ``alias`` and ``tie`` are short for
-``shared_weight_alias`` and ``tie_weight_alias``; ``id`` names the node instead of the automatic ``<group>_<type>``.
+Every node type is a method: tensors first, then config keys. Keys that follow from the tensors (``in_dim``, ``dim``, ``seq_len``) may be
+left out; a ``linear`` with ``tie`` has no bias unless it is asked for. ``alias`` and ``tie`` are short for ``shared_weight_alias`` and
+``tie_weight_alias``; ``id`` names the node instead of the automatic ``<group>_<type>``.
 """
 
 from __future__ import annotations
@@ -55,7 +53,7 @@ _SHORT = {"alias": "shared_weight_alias", "tie": "tie_weight_alias"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Symbol:
-    """A tensor of a graph: output ``slot`` of ``node``, or (``node`` None) the input named ``name``."""
+    """A symbolic tensor of a graph: output ``slot`` of ``node``, or, if ``node`` is ``None``, the model input ``name``."""
 
     graph: Graph = field(repr=False)
     spec: TensorSpec
@@ -65,7 +63,7 @@ class Symbol:
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """Without the batch axis."""
+        """Shape of the tensor without the batch axis."""
         return self.spec.shape
 
     def __add__(self, other: Symbol) -> Symbol:
@@ -73,17 +71,16 @@ class Symbol:
 
 
 class NodeMethod(Protocol):
-    """What ``graph.<type>`` is: adds a node of that type and returns its output."""
+    """Signature of the methods ``graph.<type>``, which add a node of that type and return its output."""
 
     def __call__(self, *inputs: Symbol, id: str | None = None, **config: ConfigValue) -> Symbol: ...
 
 
 class Graph:
-    """Builds a :class:`~dcnr.model.graph.Definition`. Wrong calls raise :class:`~dcnr.errors.InvalidNetwork`, which names
-    the caller's file and line."""
+    """Builder of a model's :class:`~dcnr.model.graph.Definition`. Invalid calls raise ``InvalidNetwork`` with the caller's file and line."""
 
     def __init__(self, name: str = "network", precision: str = "float32", param_precision: str = "") -> None:
-        """``precision`` of activations and, unless ``param_precision`` is given, of parameters."""
+        """``precision`` applies to activations and, unless ``param_precision`` is given, to parameters."""
         for found in (precision, param_precision or precision):
             if found not in PRECISIONS:
                 raise _problem(f"precision: found {found!r}, expected one of {', '.join(PRECISIONS)}")
@@ -109,7 +106,7 @@ class Graph:
 
     @classmethod
     def from_definition(cls, definition: Definition) -> Graph:
-        """The graph of a definition. Raises :class:`~dcnr.errors.InvalidNetwork`."""
+        """Create a builder from an existing definition, to inspect or extend it. Raises :class:`~dcnr.errors.InvalidNetwork`."""
         network = analyse(definition)
         whole = network.definition
         graph = cls(whole.name, whole.precision, whole.param_precision)
@@ -135,14 +132,13 @@ class Graph:
 
     @property
     def input_names(self) -> tuple[str, ...]:
-        """In the order in which they were declared."""
+        """Names of the model's inputs, in the order of their declaration."""
         return tuple(self._declared)
 
     def input(self, name: str, shape: Sequence[int], dtype: str = "float32", column: str | None = None) -> Symbol:
-        """A tensor of each row of the dataset. ``shape`` leaves out the batch axis.
+        """Declare a model input, which is read from each example of the dataset. ``shape`` leaves out the batch axis.
 
-        ``column`` names exactly that column of the dataset. Without it, the input reads the column ``name``, or another one if
-        the dataset has no such column (docs/guides/datasets.md).
+        It reads exactly ``column``; without that the column ``name``, or another one if the dataset lacks it (docs/guides/datasets.md).
         """
         where = f"input {name!r}"
         if not isinstance(name, str) or not name:
@@ -160,10 +156,7 @@ class Graph:
 
     @contextmanager
     def colocate(self, group: str, prefix: str | None = None) -> Iterator[None]:
-        """Nodes made inside are computed as one kernel group (each connected piece), and stay on one PNode.
-
-        Their ids begin with ``prefix``, which is the name of the group unless it is given.
-        """
+        """Context whose nodes stay on one PNode, each connected piece as one kernel group. Their ids begin with ``prefix`` or ``group``."""
         before = self._group, self._prefix
         self._group, self._prefix = group, group if prefix is None else prefix
         try:
@@ -197,11 +190,10 @@ class Graph:
         id: str | None = None,
         **config: ConfigValue,
     ) -> None:
-        """Cost of ``x`` against the dataset's column ``target``; total loss = sum of weight * cost.
+        """Add a loss of ``x`` against the dataset's column ``target``; the total loss is the sum of ``weight`` * loss.
 
-        Without ``target``, it is the column ``targets``, or else the only one that no input reads.
-
-        ``kind`` is a cost function (``mse``, ``ce``, ``ce_logits``) or a type of its own (``tied_lm_head_ce``).
+        Without ``target``, it is the column ``targets``, or else the only one that no input reads. ``kind`` is a loss function (``mse``,
+        ``ce``, ``ce_logits``) or a loss node type (``tied_lm_head_ce``).
         """
         found = CATALOGUE.get(kind)
         if found is None or not found.is_cost:
@@ -220,7 +212,7 @@ class Graph:
         )
 
     def output(self, name: str, x: Symbol) -> None:
-        """A tensor that ``forward`` returns under ``name``."""
+        """Declare ``x`` a model output, which ``forward`` returns under ``name``."""
         self._own(x, f"output {name!r}")
         if x.node is None:
             raise _problem(f"output {name!r}: found input {x.name!r}, expected the output of a VNode")
@@ -320,18 +312,18 @@ class Graph:
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Summary:
-    """What :meth:`Graph.summary` returns: the analysed network, shown as a table."""
+    """Summary of a model, which prints as a table of each node's shapes, parameters and FLOPs."""
 
     network: Network
 
     @property
     def parameters(self) -> int:
-        """Elements of all parameters; a tied weight counts once."""
+        """Number of parameters of the model; a tied weight counts once."""
         return sum(p.elements for info in self.network.vnodes.values() for p in info.parameters)
 
     @property
     def trained(self) -> int:
-        """Those of :attr:`parameters` that an optimizer updates: not of frozen nodes, nor of what reaches no cost."""
+        """Number of trainable parameters: without frozen nodes, and nodes that reach no loss."""
         trained = self.network.gradient_uses
         infos = (info for info in self.network.vnodes.values() if info.node.id in trained)
         return sum(p.elements for info in infos for p in info.parameters)

@@ -1,4 +1,4 @@
-"""Checks the nodes and edges of a definition, and finds their settings, slots, shapes and ties."""
+"""Validates the nodes and edges of a model definition, and resolves their settings, slots, shapes and weight ties."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from dcnr.model.slots import Feed, assign_slots, slot_numbers
 from dcnr.model.types import NAMED_MOST, OPTIMIZER_KEYS, cut, fewer, find_type, nearest, normalise_config
 
 MORE = "and more: fix these first"
-"""The last of ``network_problems`` problems."""
+"""Final message once the limit of ``network_problems`` reported problems is reached."""
 
 
 class Checks:
-    """One run over one definition. Steps collect problems; later steps skip what earlier ones found broken."""
+    """One validation pass over a model definition. It collects problems; later checks skip what earlier ones found broken."""
 
     def __init__(self, definition: Definition) -> None:
         self.given = definition
@@ -47,22 +47,22 @@ class Checks:
         self.nodes: list[Node] = []
         self.inputs: list[InputSpec] = []
         self.entering: dict[tuple[int, int], TensorSpec] = {}
-        """What enters from the dataset, per position and slot, where it is sound."""
+        """Specs of the valid model inputs, by the (node position, slot) that they feed."""
         self.feeds: list[list[Feed]] = [[] for _ in definition.nodes]
         """Per node, the edges and inputs that enter it."""
         self.slots: list[dict[int, int | None]] = []
         """Per node: input slot -> edge, or ``None`` for an input of the model."""
         self.out_edges: list[dict[int, list[int]]] = [{} for _ in definition.nodes]
         self.pairs: list[tuple[int, int]] = []
-        """Edges between nodes that exist, as positions."""
+        """Edges between existing nodes, as (source position, target position)."""
         self.input_specs: list[tuple[TensorSpec, ...] | None] = [None] * len(definition.nodes)
         self.output_specs: list[tuple[TensorSpec, ...] | None] = [None] * len(definition.nodes)
         self.holder_of: list[int | None] = [None] * len(definition.nodes)
         self.searches = 0
-        """How often a nearest name was searched."""
+        """Number of searches for similar names so far, which is bounded."""
 
     def run(self) -> list[int]:
-        """Returns the nodes in topological order; fewer than there are, if there is a cycle."""
+        """Run all checks, and return the node positions in topological order, which lacks some nodes if there is a cycle."""
         self._check_texts()
         self._check_header()
         self._check_nodes()
@@ -88,26 +88,23 @@ class Checks:
             raise InvalidNetwork([*self.problems, MORE])
 
     def _names(self, cycle: Sequence[int]) -> str:
-        """Its nodes in the direction of the edges, each with its line; the middle of a long cycle is left out."""
+        """Formats a cycle's nodes in edge order, each with its line. The middle of a long cycle is left out."""
         nodes = [self.given.nodes[position] for position in cycle]
         names = [repr(node.id) + ("" if node.at is None else f" (line {node.at.line})") for node in nodes]
         names.append(repr(nodes[0].id))
         return " -> ".join(fewer(names))
 
     def nearest(self, name: str, known: Sequence[str] | None = None, what: str = "the id of a VNode") -> str:
-        """What may have been meant by a name that is not among ``known`` (the nodes' ids)."""
+        """Suggests the most similar of ``known`` (by default the node ids) for an unknown name; otherwise returns ``what``."""
         self.searches += 1
         if self.searches > NAMED_MOST:
             return what
         return nearest(name, list(self.position) if known is None else known, what)
 
-    # --- what is there ---
+    # --- structure ---
 
     def _check_texts(self) -> None:
-        """Every text is one, is short enough that messages may repeat it, and can be shown.
-
-        A network file's texts are, but definitions come over the wire and from Python too.
-        """
+        """Check that every string is a printable ``str``, short enough for messages. Definitions also come over the wire and from Python."""
         for what, text, at in texts(self.given):
             if not isinstance(text, str):
                 self.problem(None, f"{what}: found {type(text).__name__}, expected a text", at)
@@ -308,7 +305,7 @@ class Checks:
                 )
 
     def _check_keys(self) -> None:
-        """A state dict's keys, ``<node id>.<name>``, are one parameter's each: ids may have points in them."""
+        """Check that the state dict keys ``<node id>.<name>`` are unique, since node ids may contain dots."""
         first: dict[str, Node] = {}
         for position, node in enumerate(self.nodes):
             if self.kinds[position] is None or self.settings[position] is None:
@@ -355,7 +352,7 @@ class Checks:
             self._compare(node, "output_shapes", node.output_shapes, outputs)
 
     def _too_large(self, node: Node, kind: NodeType, settings: Settings, outputs: tuple[TensorSpec, ...]) -> bool:
-        """Sizes are multiplied, never allocated, so a hostile file costs nothing; it is refused all the same."""
+        """Report outputs and parameters beyond the size limits, and return whether there are any. Nothing is allocated here."""
         expected = f"expected at most {ELEMENTS_MOST} elements and {AXES_MOST} axes of at most {DIMENSION_MOST}"
         before = len(self.problems)
         # Outputs of one type are alike; only one of 65,536 equal ones is looked at.
@@ -386,7 +383,7 @@ class Checks:
             found, expected = [list(s) for s in given], [list(s) for s in actual]
             self.problem(node, f"{key}: found {found}, expected {expected}", node.places.get(key))
 
-    # --- what others ask ---
+    # --- results ---
 
     def settled(self, position: int) -> Settings:
         settings = self.settings[position]
@@ -402,6 +399,6 @@ class Checks:
         return tuple(p for p in all_of_them if p.name != kind.tensor)
 
     def measured(self, position: int) -> int:
-        """Whose parameters a metric of this node is about: a node that only uses another's weight stands for that one."""
+        """Returns the node whose parameters a metric at ``position`` measures: its weight's holder, if it has no parameters of its own."""
         holder = self.holder_of[position]
         return position if holder is None or self.held(position) else holder

@@ -1,12 +1,10 @@
-"""Compares the node types that a network needs with those of a PNode. Other node types do not matter for a session.
+"""Compares the node types that a model needs with those that a PNode has. Both are sets of *capabilities*.
 
-Both are sets of *marks*. ``linear 1`` is a type with its revision, ``prelu 1 of dcnr-prelu 1.0`` a type of a package. A
-config key or a choice that the first release lacks has a mark of its own, for example ``linear.rank``, or
-``*.optimizer=lion`` for a key of all nodes. Only networks that use it need that mark.
+``linear 1`` is a type with its revision, ``prelu 1 of dcnr-prelu 1.0`` a type of a package. A config key or choice that DCNR's first
+release lacks is a capability too, which only models that use it need: ``linear.rank``, or ``*.optimizer=lion`` for a key of all nodes.
 
-The first release compares a single digest of the whole catalogue. Its records and PNodes contain nothing else. Such a
-digest stands for the types in :mod:`dcnr.model.released` and for the packages that were installed with them. Sessions
-that the first release can compute are still recorded with a digest alone, so that its orchestrators can read them.
+Records and PNodes of the first release have only one digest of the whole catalogue. It stands for the types in :mod:`.released` and the
+packages installed with them. Sessions that this release can compute are still recorded so, to stay readable for its orchestrators.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ def _key_mark(kind: str, name: str, choice: ConfigValue = None) -> str:
 
 
 def _key_marks(kind: str, keys: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
-    """Of keys with their choices."""
+    """Yields the capabilities for (key, choices) pairs: one per choice, or one for a key without choices."""
     for name, choices in keys:
         yield from [_key_mark(kind, name, choice) for choice in choices] or [_key_mark(kind, name)]
 
@@ -49,24 +47,24 @@ _RELEASED_KEYS: Final = frozenset(
     for kind, entry in RELEASED.items()
     for mark in _key_marks(kind, ((key["name"], key["choices"]) for key in entry["keys"]))
 )
-"""Marks that are not announced, because every PNode has them."""
+"""Capabilities of config keys that are not announced, because every PNode has them."""
 _RELEASED_MARKS: Final = frozenset(_type_mark(name, RELEASED[name]["revision"]) for name in RELEASED_TYPES)
 
 
 def _marks(kind: NodeType) -> set[str]:
-    """Of a type with its keys. Those of a package follow from its version."""
+    """Returns the capabilities of a node type and its keys. The keys of a package's type follow from the package's version."""
     keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
     return {_type_mark(kind.name, kind.revision, kind.package), *_key_marks(kind.name, keys)}
 
 
 def offered() -> tuple[str, ...]:
-    """The marks of this process, which a PNode announces."""
+    """Returns the node type capabilities of this process, which a PNode announces."""
     common = _key_marks("*", ((key.name, key.choices) for key in COMMON_KEYS))
     return tuple(sorted({*common, *(mark for kind in CATALOGUE.values() for mark in _marks(kind))} - _RELEASED_KEYS))
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:
-    """The marks that ``networks`` need, computed from this process's catalogue."""
+    """Returns the node type capabilities that these models need, according to this process's catalogue."""
     found: set[str] = set()
     for definition in (network.definition for network in networks):
         found.add(_key_mark("*", "precision", definition.precision))
@@ -87,9 +85,9 @@ def needed(networks: Iterable[Network]) -> frozenset[str]:
 
 
 def catalogue_digest(packages: Iterable[str] | None = None) -> str:
-    """sha256 of the first release's catalogue with the types of ``packages``, by default of all that are installed.
+    """Returns the catalogue digest that DCNR's first release compares, with the types of ``packages`` (default: all installed ones).
 
-    Its orchestrators compare it. It is another one as soon as a type of theirs has another revision here.
+    It changes as soon as one of that release's types has another revision here.
     """
     current = {name: CATALOGUE[name].revision for name in RELEASED_TYPES}
     return _digest(_packages() if packages is None else packages, current)
@@ -132,7 +130,7 @@ def _key_description(key: Key) -> dict[str, Any]:
 
 @lru_cache(maxsize=1000)
 def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
-    """Those of the ``installed`` packages that a digest covers. None where it covers others, too, or other versions."""
+    """Returns the ``installed`` packages that a catalogue digest covers; empty if it also covers other packages or versions."""
     revisions = {name: RELEASED[name]["revision"] for name in RELEASED_TYPES}
     sizes = range(len(installed) + 1) if len(installed) <= _PACKAGES_MOST else (0, 1, len(installed))
     for chosen in (chosen for size in sizes for chosen in combinations(installed, size)):
@@ -142,10 +140,9 @@ def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
 
 
 def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
-    """The digest for the record of a new session, and marks if the first release could not compute it.
+    """Returns the catalogue digest for a new session's record, and capabilities only if DCNR's first release could not compute it.
 
-    Its orchestrators can read a record without marks. A digest covers the packages that the network uses; where it uses
-    none it covers all, which is what PNodes of the first release have.
+    The digest covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
     """
     needs = needed(networks)
     packages = {package for package in _packages() if any(mark.endswith(f" of {package}") for mark in needs)}
@@ -154,9 +151,9 @@ def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
 
 
 def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
-    """The marks that a session needs whose record has ``catalogue`` and ``node_types``.
+    """Returns the capabilities that a session needs whose record has ``catalogue`` and ``node_types``.
 
-    Where a digest leaves open what the network's own types are, only those have them who announce the same digest.
+    If a digest does not identify the packages of a model's custom types, the digest itself is required.
     """
     if marks := frozenset(node_types):
         return marks
@@ -174,7 +171,7 @@ def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[s
 
 
 def had(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
-    """The marks of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
+    """Returns the capabilities of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
     if not catalogue:
         return frozenset(node_types)
     marks = set(node_types)

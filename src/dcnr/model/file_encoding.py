@@ -1,4 +1,4 @@
-"""Decodes files that people write: network files and config files."""
+"""Detects the Unicode encoding of hand-written files: model files and config files."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ MARKS = (
 
 
 def decoded(data: bytes) -> str:
-    """The text of a file in UTF-8, or in UTF-16 or UTF-32, which have zeros in their first character or a mark before it.
-
-    Raises :class:`UnicodeDecodeError`.
-    """
+    """Decode UTF-8, or UTF-16 or UTF-32 as shown by a byte order mark or by zero bytes. Raises :class:`UnicodeDecodeError`."""
     return data.decode(_encoding(data)).removeprefix("\ufeff")
 
 
@@ -34,7 +31,7 @@ def _encoding(data: bytes) -> str:
 
 
 def undecodable(error: UnicodeDecodeError) -> str:
-    """What is wrong, and what to do."""
+    """Returns the message, with advice, for a file that cannot be decoded."""
     encoding = error.encoding.upper()[:6].rstrip("-")
     older = " (an older encoding, such as Windows-1252)" if encoding == "UTF-8" else ""
     return f"found bytes that are not {encoding}{older}: save the file as UTF-8"

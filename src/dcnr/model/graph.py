@@ -1,7 +1,6 @@
-"""A network as data: nodes, edges, inputs, outputs, costs, and its one canonical form.
+"""A model definition as data (nodes, edges, inputs, outputs, losses), and its canonical JSON, whose sha256 is the model's id.
 
-Nothing here is checked beyond its JSON form; :func:`dcnr.model.analysis.analyse` checks and annotates.
-The id of a network is the sha256 of :func:`canonical_json`.
+Nothing here is checked beyond its JSON form; :func:`dcnr.model.analysis.analyse` validates and annotates.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from dcnr.ids import NetworkId, VNodeId
 
 ConfigValue = str | int | float | bool | tuple[int, ...] | None
 UNSAID: Final[tuple[int, ...]] = (0,)
-"""This very object as an input's shape stands for one that was not given; ``()`` is that of a single number."""
+"""Sentinel for an input shape that was not given, compared by identity. ``()`` is the shape of a scalar."""
 TARGETS: Final = "targets"
-"""The column of a cost that names none."""
+"""Default target column of a loss."""
 INTEGERS: Final = range(-(2**63), 2**63)
-"""Integers of a definition: of 64 bits, more than any dimension or seed, and quickly printed."""
+"""Range of the integers in a definition: 64 bits, more than any dimension or seed needs, and quick to print."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class Position:
-    """Where something was written: line and column count from 1; column 0 = the line as a whole; ``file`` may be unknown."""
+    """Source location in a model file or Python script. Line and column count from 1; column 0 = the whole line; ``file`` may be ''."""
 
     file: str = ""
     line: int
@@ -38,11 +37,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """One VNode. ``config`` holds values in their declared types, defaults left out.
-
-    ``at`` is where the node was written, ``places`` where its config keys and shapes were: for messages only, no part of
-    the definition.
-    """
+    """Definition of one VNode. ``config`` is typed and omits defaults. ``at`` and ``places`` locate the node and its keys, for messages."""
 
     id: VNodeId
     type: str
@@ -55,7 +50,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Edge:
-    """From an output slot to an input slot. An edge's index in the definition is its name on the wire."""
+    """An edge from one node's output slot to another's input slot. Its index in the definition identifies it on the wire."""
 
     source: VNodeId
     source_slot: int = 0
@@ -66,10 +61,10 @@ class Edge:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InputSpec:
-    """A tensor that enters from the dataset; ``shape`` leaves out the batch axis.
+    """A model input, read from the dataset; ``shape`` leaves out the batch axis.
 
-    Several inputs may have one name (one tensor that enters at several nodes) if column, dtype and shape agree. Before
-    analysis an empty ``column`` or ``dtype`` and the shape :data:`UNSAID` stand for the default.
+    Several inputs may share a name (one tensor that feeds several nodes) if column, dtype and shape agree. Before analysis, an empty
+    ``column`` or ``dtype`` and the shape :data:`UNSAID` stand for the default.
     """
 
     name: str
@@ -80,8 +75,7 @@ class InputSpec:
     shape: tuple[int, ...]
     at: Position | None = field(default=None, compare=False)
     column_given: bool | None = field(default=None, compare=False)
-    """Whether the file or the call names the column; ``None`` = unknown, because a stored network has the column anyway.
-    :mod:`dcnr.session.columns` needs it; it is no part of the definition."""
+    """Whether the author named the column, for :mod:`dcnr.session.columns`; ``None`` = unknown, as in a stored model. Not hashed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,10 +88,7 @@ class OutputSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CostSpec:
-    """``target`` names a column of the dataset; before analysis, an empty one stands for :data:`TARGETS`.
-
-    Total loss = sum of weight * cost.
-    """
+    """A loss of the model, which adds ``weight`` * loss to the total. ``target``: a dataset column; '' before analysis = :data:`TARGETS`."""
 
     name: str
     node_id: VNodeId
@@ -106,7 +97,7 @@ class CostSpec:
     weight: float = 1.0
     at: Position | None = field(default=None, compare=False)
     target_given: bool | None = field(default=None, compare=False)
-    """Like :attr:`InputSpec.column_given`."""
+    """Whether the author named the target column; ``None`` = unknown, as in a stored model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,11 +111,11 @@ class MetricSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """A whole network, lists in the order of the file."""
+    """The definition of a model: its graph as written, with all lists in the order of the file."""
 
     name: str
     precision: str = "float32"
-    """Of activations and, where ``param_precision`` is empty, of parameters: ``float32``, ``float64`` or ``bf16``."""
+    """Precision of activations and, if ``param_precision`` is empty, of parameters: ``float32``, ``float64`` or ``bf16``."""
     param_precision: str = ""
     inputs: tuple[InputSpec, ...] = ()
     nodes: tuple[Node, ...] = ()
@@ -135,12 +126,12 @@ class Definition:
 
     @property
     def shown_precision(self) -> str:
-        """For people."""
+        """The precisions of activations and parameters, formatted for the user."""
         return f"{self.precision}, parameters {self.param_precision}" if self.param_precision else self.precision
 
 
 def texts(definition: Definition) -> Iterator[tuple[str, object, Position | None]]:
-    """What each text of a definition is called, the text (or whatever is there instead), and where it was written."""
+    """Yields (label, value, source location) for every field of a definition that should be a string, for validation."""
     yield "name", definition.name, None
     yield "precision", definition.precision, None
     yield "param_precision", definition.param_precision, None
@@ -173,16 +164,14 @@ def texts(definition: Definition) -> Iterator[tuple[str, object, Position | None
 
 
 def json_bytes(value: Any) -> bytes:
-    """The one JSON form of everything stored: sorted keys, no spaces, UTF-8, no NaN."""
+    """Serialize to the canonical JSON of everything that is stored: sorted keys, no spaces, UTF-8, no NaN."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
 
 
 def canonical_json(definition: Definition) -> bytes:
-    """Exactly the bytes whose sha256 is the network's id.
+    """Serialize an analyzed definition to the bytes whose sha256 is the model's id.
 
-    Of what :func:`~dcnr.model.analysis.analyse` returns. Every field is written, slot 0, weight 1.0, the precision and
-    empty lists included; left out are the defaults in a node's ``config``, and ``input_shapes`` and ``output_shapes``
-    that the file does not give.
+    Every field is written, even with its default; only a node's default ``config`` values and undeclared shapes are left out.
     """
     document: dict[str, Any] = {"name": definition.name, "precision": definition.precision}
     if definition.param_precision:
@@ -342,5 +331,5 @@ def _shapes(value: Any) -> tuple[tuple[int, ...], ...] | None:
 
 
 def network_id(definition: Definition) -> NetworkId:
-    """sha256 of the canonical form."""
+    """Returns a model's id: the sha256 of its canonical JSON."""
     return NetworkId(hashlib.sha256(canonical_json(definition)).hexdigest())

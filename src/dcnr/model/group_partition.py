@@ -1,7 +1,7 @@
-"""Cuts a model into parts for the machines of a group, which contribute to a session as one PNode.
+"""Partitions a model into pipeline stages for the machines of a group, which contribute to a data-parallel session as one PNode.
 
-Each machine gets consecutive units of placement, so VNodes that share a weight stay together. The machine with the most memory comes first,
-because the first unit of a language model has its embedding and its head. A cut never changes a bit.
+Each machine gets consecutive placement units, so VNodes that share a weight stay together. The machine with the most memory comes first,
+because the first unit of a language model has its embedding and its head. The partition never changes a bit of the result.
 """
 
 from __future__ import annotations
@@ -18,25 +18,26 @@ from dcnr.model.network import Network
 
 VNodes = tuple[VNodeId, ...]
 _BISECTIONS = 10
-"""They find the time of the slowest machine to a thousandth of that of the complete model."""
+"""Bisection steps for balancing, which find the slowest stage's time to a thousandth of the whole model's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Room:
-    """What a machine offers."""
+    """Memory and compute that one machine of a group offers."""
 
     memory_bytes: int
     threads: int = 1
     gflops: float = 1.0
-    """Of all threads."""
+    """Speed of all threads together, in GFLOP/s."""
 
 
 def cut(
     network: Network, rooms: Sequence[Room], need: Callable[[VNodes, int], int], *, balanced: bool = False
 ) -> list[VNodes] | None:
-    """The VNodes of each machine, maybe none; ``None`` = they do not fit. ``need``: the bytes of VNodes with so many threads.
+    """Returns each machine's VNodes, maybe none; ``None`` = the model does not fit. ``need`` maps (VNodes, threads) to bytes of memory.
 
-    ``balanced``: as far as their memory allows, the machines take the same time."""
+    ``balanced``: equalize the machines' compute times, as far as their memory allows.
+    """
     units = network.placement_units()
     members = [[vnode for group in unit for vnode in network.groups[group].vnodes] for unit in units]
     work = [0, *accumulate(unit_cost(network, unit) + 1 for unit in units)]

@@ -1,4 +1,4 @@
-"""How much memory a process needs that answers questions to a model."""
+"""Estimates the memory of an inference replica: weights and KV cache."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from dcnr.model.network import Network
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
-    """Bytes."""
+    """Memory that a replica needs to serve a model, in bytes."""
 
     fixed: int
-    """Weights, interpreter and torch."""
+    """Bytes for the weights, the interpreter and torch."""
     text: int
-    """Keys and values of the longest text."""
+    """Bytes of KV cache for one sequence of the maximum length."""
     least: int
-    """For keys and values: with less, a PNode does not serve the model."""
+    """Minimum bytes of KV cache: with less, a PNode does not serve the model."""
 
 
 def memory(
@@ -30,8 +30,7 @@ def memory(
     vnodes: Collection[VNodeId] | None = None,
     positions: int = 0,
 ) -> Memory:
-    """``network``: the form that is served. ``vnodes``: those of a part of it; ``None`` = all. ``positions``: number of those that are cached,
-    if it is fixed."""
+    """Estimate the memory to serve ``vnodes`` (``None`` = all) of a model as rewritten for serving. ``positions``: a fixed KV cache size."""
     weights, position = serving_bytes(network, precision, vnodes)
     longest = room(network.definition.inputs[0].shape[0])
     least = positions + longest if positions else 2 * min(longest, room(limits.serving_positions_least))
@@ -39,5 +38,5 @@ def memory(
 
 
 def room(length: int) -> int:
-    """Positions for which the cache of a text may have room: an eighth more than it holds. One is copied when it grows."""
+    """Returns the KV cache capacity, in tokens, for a sequence of ``length``: an eighth more, because growing a cache copies it."""
     return length * 9 // 8 + 128

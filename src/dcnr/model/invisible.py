@@ -1,7 +1,4 @@
-"""Finds invisible characters in files that people write, such as no-break spaces that were copied from a web page.
-
-Parsers take them for letters, and then report another problem, often in another line.
-"""
+"""Finds invisible characters in hand-written files, such as no-break spaces, which make parsers report misleading errors."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ _SPACES = ("Zs", "Zl", "Zp")
 _FORMAT = "Cf"
 """Unicode's category of characters without width."""
 _TOKENS = re.compile(r"""(?P<comment>(?<![^ \t])#.*)|(?<!\w)(?:"(?:[^"\\]|\\.){0,999}+"|'[^']{0,999}+')|[^\x00-\x7f]""")
-"""In a line of YAML or TOML: a comment, a quoted string, or another character outside of ASCII."""
+"""Matches a comment, a quoted string or a non-ASCII character in a line of YAML or TOML."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,7 +20,7 @@ class Invisible:
     line: int
     column: int
     problem: str
-    """What was found and what to do, for a message."""
+    """Message that names the character and says how to fix it."""
 
     def message(self, file: object) -> str:
         return f"{file}, line {self.line}, column {self.column}: {self.problem}"
@@ -38,10 +35,7 @@ def name_at(text: str, position: int) -> str:
 
 
 def cleaned(text: str, *, in_strings: bool = False) -> tuple[str, list[Invisible]]:
-    """YAML or TOML as its author sees it, and the places where that differs from ``text``.
-
-    Comments are kept as they are, and so are quoted strings unless ``in_strings`` is set.
-    """
+    """Returns YAML or TOML without invisible characters, and their locations. Comments are kept, and strings unless ``in_strings``."""
     found: dict[int, Invisible] = {}
     lines = text.split("\n")
     for index, line in enumerate(lines):

@@ -1,7 +1,4 @@
-"""Kernel groups and topological orders: linear in nodes and edges, ties broken by the file's order.
-
-Nodes are positions 0..n-1 in the file, edges pairs of positions.
-"""
+"""Graph algorithms for kernel groups and topological orders, in linear time. Nodes are their positions in the file, which break ties."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ class Pieces:
 
 
 def topological_order(count: int, edges: Edges) -> list[int]:
-    """Smallest position first among those that are ready (Kahn, 1962). Shorter than ``count`` where there is a cycle."""
+    """Topological sort, smallest ready position first (Kahn, 1962). The result is shorter than ``count`` if there is a cycle."""
     waiting = [0] * count
     after: list[list[int]] = [[] for _ in range(count)]
     for source, target in edges:
@@ -70,10 +67,7 @@ def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
 
 
 def kernel_pieces(required: Sequence[str | None], edges: Edges) -> list[int]:
-    """Kernel group of each node, as the smallest position in it.
-
-    ``required`` names a node's required colocation group; each is cut into its connected pieces, any other node is alone.
-    """
+    """Returns each node's kernel group as its smallest position: the connected components of the ``required`` colocation groups."""
     pieces = Pieces(len(required))
     for source, target in edges:
         if required[source] is not None and required[source] == required[target]:

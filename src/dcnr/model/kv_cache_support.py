@@ -1,4 +1,4 @@
-"""Which models generate text position by position, with cached keys and values, instead of computing the complete text for each token."""
+"""Decides which models support KV-cached decoding, instead of recomputing the whole sequence for each token, and sizes their cache."""
 
 from __future__ import annotations
 
@@ -10,14 +10,11 @@ from dcnr.model.node_type import integer
 from dcnr.model.types import CATALOGUE
 
 ATTENTION = ("attention", "attention_head")
-"""Types whose earlier positions are cached."""
+"""Node types that have a KV cache."""
 
 
 def recomputed(network: Network) -> str:
-    """Why a model needs the complete text for each token, or ''. Texts that it cannot generate at all are not its concern.
-
-    ``network`` may be the form that is served (:data:`dcnr.model.rewrite.SERVING`).
-    """
+    """Returns why a model, as written or rewritten for serving, cannot use a KV cache; '' = it can. It may still be unable to generate."""
     if not network.results:
         return "the model has no output"
     result = network.results[0]
@@ -43,10 +40,9 @@ def _mixes(info: VNodeInfo) -> str:
 
 
 def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] | None = None) -> tuple[int, int]:
-    """Memory for the weights of a model that generates text, and for one cached position of one text.
+    """Returns the bytes of the weights of ``vnodes`` (``None`` = all) for inference, and the bytes of their float32 KV cache per token.
 
-    ``network``: the form that is served. ``precision``: of the weights, ``fp16`` or ``float32``. Keys and values are float32.
-    ``vnodes``: those of a part of it; ``None`` = all.
+    ``network``: the model as rewritten for serving. ``precision``: that of the weights, ``fp16`` or ``float32``.
     """
     size = 2 if precision == "fp16" else 4
     weights = position = 0

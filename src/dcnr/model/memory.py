@@ -1,4 +1,4 @@
-"""What VNodes need on a host: estimates for admission and placement. They decide where, never what is computed."""
+"""Memory and compute estimates of VNodes, for admission and placement. They decide where something is computed, never what."""
 
 from __future__ import annotations
 
@@ -11,33 +11,31 @@ from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
 from dcnr.model.types import CATALOGUE, orthogonalised
 
 ELEMENT_FLOPS = 32
-"""What reading one element in an elementwise kernel costs, in FLOPs of a matrix product of the same time (measured
-on one CPU thread, forward and backward: add 21, layernorm 36, cross entropy and gelu 46)."""
+"""Time that an elementwise kernel takes per input element, in matrix multiplication FLOPs (measured on one CPU thread, forward and
+backward: add 21, layernorm 36, cross entropy and gelu 46)."""
 
 
 def mb(size_bytes: int) -> str:
-    """For messages."""
+    """Formats a size in MiB, for messages."""
     return f"{size_bytes / 2**20:,.1f} MiB"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Memory:
-    """Bytes, by what holds them."""
+    """Estimated memory of VNodes on one host, in bytes by purpose."""
 
     weights: int
-    """Parameters, and the copies of those that nodes compute with in another dtype."""
+    """Bytes of the parameters, and of their copies for nodes that compute in another dtype."""
     gradients: int
-    """Running sums: D + 1 per use of each trainable parameter."""
+    """Bytes of the gradient accumulators: ``delay`` + 1 per use of each trainable parameter."""
     optimizer: int
     snapshot: int
-    """One copy of weights and optimizer state, for the checkpoint that is being written."""
+    """Bytes of one copy of weights and optimizer state, for the checkpoint that is being written."""
     activations: int
-    """What W open microbatches keep, tensors that arrive from other hosts included; and what W microbatches leave behind
-    for weight gradients that are computed apart from backward."""
+    """Bytes that in-flight microbatches keep: activations, tensors from other hosts, and the inputs of deferred weight gradients."""
     transient: int
-    """What one task needs while it runs: of the neediest node, its tensors once more, what its kernel needs for itself
-    and the gradient of its largest weight before that is added to the running sum. Or what one update needs: the weights
-    that an ``update_ratio`` compares with, or of which changes are rounded, and bfloat16 weights in float32."""
+    """Peak temporary bytes of one task: a node's tensors again, its kernel's workspace and its largest weight gradient; or, for an update,
+    the old weights (for ``update_ratio`` or quantized updates) and float32 copies of bfloat16 weights."""
 
     @property
     def total(self) -> int:
@@ -57,10 +55,9 @@ def memory(
     weight_gradients: str = "microbatch",
     gradient_bits: int = 0,
 ) -> Memory:
-    """Need of ``vnodes`` hosted together. ``rows`` per microbatch, ``window`` open microbatches.
+    """Estimate the memory of ``vnodes`` on one host, with ``window`` in-flight microbatches of ``rows`` examples each.
 
-    ``optimizer``, ``momentum``, ``weight_gradients`` and ``gradient_bits`` are the session's; a node's own optimizer beats it. A tied weight
-    counts at its holder.
+    The other options are the session's; a node's own optimizer overrides ``optimizer``. A tied weight counts at its holder.
     """
     hosted = [network.vnodes[vnode] for vnode in vnodes]
     here = {info.node.id for info in hosted}
@@ -106,10 +103,11 @@ def contributor_bytes(
     window: int = 0,
     delay: int = 0,
 ) -> int:
-    """Need of a process that computes ``threads`` microbatches of the complete model side by side: it has no optimizer, and the gradients of
-    each microbatch beside their sum. With a ``delay`` it has the weights and the sums of two steps.
+    """Estimate the memory of a data-parallel contributor that computes ``threads`` microbatches in parallel.
 
-    In a group it has only ``vnodes``, and ``window`` microbatches are on their way. The gradients of those that wait have a byte a value."""
+    It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. A group
+    machine has only ``vnodes``, with ``window`` microbatches in flight; the gradients of waiting ones take one byte per value.
+    """
     held, window = network.vnodes if vnodes is None else vnodes, window or threads
     need = memory(network, held, rows=rows, window=window, training=True, weight_gradients="step")
     steps = (1 + delay) * (need.weights + need.gradients)
@@ -118,7 +116,7 @@ def contributor_bytes(
 
 
 def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, momentum: float, delay: int = 0) -> int:
-    """Weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
+    """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
     infos = [network.vnodes[vnode] for vnode in vnodes]
     return sum(
         (1 + delay * info.trainable) * info.parameter_bytes
@@ -128,13 +126,13 @@ def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, 
 
 
 def unit_cost(network: Network, unit: Iterable[int]) -> int:
-    """Work of one row in kernel groups ``unit``, in FLOPs of a forward matrix product: what placement balances."""
+    """Returns the work per example of the kernel groups ``unit``, in forward matrix multiplication FLOPs, which placement balances."""
     infos = (network.vnodes[vnode] for group in unit for vnode in network.groups[group].vnodes)
     return sum(info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs) for info in infos)
 
 
 def edge_bytes(network: Network, edge: int) -> int:
-    """Bytes per row that cross a link for an edge, forward; backward the same again where it bears a gradient."""
+    """Returns the bytes per example that an edge carries forward. Its gradient, if it has one, is as large."""
     entry = network.definition.edges[edge]
     return network.vnodes[entry.source].outputs[entry.source_slot].bytes
 
@@ -149,7 +147,7 @@ def _gradient_bytes(network: Network, info: VNodeInfo, delay: int) -> int:
 
 
 def _factor_bytes(network: Network, info: VNodeInfo) -> int:
-    """Per row, what products for the gradients of this node's matrices are made of."""
+    """Returns the bytes per example that a node keeps to compute its weight gradients later, apart from backward."""
     kind = CATALOGUE[info.node.type]
     summed = info.trainable or (info.tied_to is not None and info.node.id in network.uses(info.tied_to))
     if not summed or all(len(p.shape) < 2 for p in kind.parameters(info.settings)):
@@ -158,7 +156,7 @@ def _factor_bytes(network: Network, info: VNodeInfo) -> int:
 
 
 def _casts(network: Network, info: VNodeInfo) -> dict[tuple[VNodeId, str, str], int]:
-    """Copies of parameters in the dtype that the node computes in, by holder, name and dtype: nodes alike share one."""
+    """Returns the bytes of a node's parameter copies in its compute dtype, by (holder, name, dtype), so that nodes share equal ones."""
     kind, dtype = CATALOGUE[info.node.type], compute_dtype(info.settings)
     if not kind.casts_weights:
         return {}
@@ -169,7 +167,7 @@ def _casts(network: Network, info: VNodeInfo) -> dict[tuple[VNodeId, str, str], 
 
 
 def _gradient_at_once(network: Network, info: VNodeInfo) -> int:
-    """The largest gradient that backward makes at this node, of its own weights and of a tied one."""
+    """Returns the bytes of the largest weight gradient that backward creates at this node, a tied weight included."""
     made = [p.wide_bytes for p in info.parameters] if info.trainable else []
     if info.tied_to is not None and info.node.id in network.uses(info.tied_to):
         shared = CATALOGUE[info.node.type].tensor
@@ -187,7 +185,7 @@ def _optimizer_bytes(info: VNodeInfo, session: str, session_momentum: float) -> 
 
 
 def _arriving_bytes(network: Network, info: VNodeInfo, here: set[VNodeId]) -> int:
-    """Received tensors, and the gradients sent back for them."""
+    """Returns the bytes per example of a node's inputs from other hosts or the dataset, and of the gradients sent back for them."""
     total = 0
     for spec, edge in zip(info.inputs, info.in_edges, strict=True):
         if edge is None:

@@ -1,4 +1,4 @@
-"""Which figures describe the predictions of a network: accuracy, perplexity, and speed in tokens or in rows."""
+"""Decides which metrics apply to a model: accuracy, top-k accuracy, perplexity, and throughput in tokens or in examples."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ TOP_K: Final = 5
 CLASSES_FEW: Final = 10
 """With at most this many classes, only the accuracy is reported by default, because a top-k accuracy says little."""
 LARGEST_EXPONENT: Final = 700.0
-"""exp overflows for larger losses."""
+"""Cap on the loss in a perplexity, because exp overflows for larger ones."""
 
 
 def predicts_tokens(network: Network) -> bool:
-    """Whether a cost has a class as target for each position of a sequence of integers, as in a language model."""
+    """Whether the model is a language model: a loss has a class target for each position of an integer input sequence."""
     sequences = {entry.shape for entry in network.definition.inputs if entry.dtype == "int64" and entry.shape}
     return any(target.dtype == "int64" and target.shape in sequences for target in network.cost_targets())
 
@@ -31,26 +31,26 @@ def is_entropy(definition: Definition) -> bool:
 
 
 def is_plain_entropy(cost: Node) -> bool:
-    """Whether a cost is the mean cross entropy, without label smoothing or z-loss."""
+    """Whether a loss node is the mean cross entropy, without label smoothing or z-loss."""
     entropy = cost.type == "tied_lm_head_ce" or cost.config.get("cost_function") in ("ce", "ce_logits")
     return entropy and not cost.config.get("label_smoothing") and not cost.config.get("z_loss")
 
 
 def perplexity(loss: float) -> float:
-    """Of a loss that :func:`is_entropy`."""
+    """Returns exp(loss), for the loss of a model for which :func:`is_entropy` holds."""
     return exp(min(loss, LARGEST_EXPONENT))
 
 
 def classifier(network: Network) -> CostSpec | None:
-    """The cost whose accuracy is that of the network: of those that choose among classes, the first of the largest weight."""
+    """Returns the loss that defines the model's accuracy: the first classification loss of the largest weight; ``None`` = there is none."""
     costs = zip(network.definition.costs, network.cost_targets(), strict=True)
     return max((cost for cost, target in costs if target.dtype == "int64"), key=lambda cost: cost.weight, default=None)
 
 
 def classes(network: Network, cost: CostSpec) -> int:
-    """The number of classes among which a cost chooses."""
+    """Returns the number of classes of a classification loss."""
     info = network.vnodes[cost.node_id]
-    # A head that contains its cost also contains the logits.
+    # A head that is fused with its loss computes the logits itself.
     found = info.settings.get("out_dim")
     if isinstance(found, int):
         return found
@@ -58,7 +58,7 @@ def classes(network: Network, cost: CostSpec) -> int:
 
 
 def top_k(network: Network, chosen: int) -> int:
-    """The k of the network's top-k accuracy. 1 = only the accuracy is computed, 0 = there is none. ``chosen`` 0 = by default."""
+    """Returns the k of a model's top-k accuracy: ``chosen``, or the default for 0. 1 = accuracy only, 0 = the model is no classifier."""
     cost = classifier(network)
     if cost is None:
         return 0
@@ -67,7 +67,7 @@ def top_k(network: Network, chosen: int) -> int:
 
 
 def top_k_problem(network: Network, chosen: int) -> str:
-    """Why ``chosen`` cannot be the k of the network's top-k accuracy, or ''."""
+    """Returns why ``chosen`` cannot be the k of the model's top-k accuracy, or ''."""
     cost = classifier(network)
     if not chosen:
         return ""

@@ -1,6 +1,4 @@
-"""A checked network with everything that follows from its definition: shapes, parameters, ties, kernel groups, edges that carry
-gradients, and the segments of a placement. :mod:`dcnr.model.analysis` makes it.
-"""
+"""A validated model with all that follows from its definition: shapes, parameters, ties, kernel groups, gradient edges and segments."""
 
 from __future__ import annotations
 
@@ -14,37 +12,37 @@ from dcnr.model.node_type import ParameterSpec, Settings, TensorSpec
 from dcnr.model.types import cost_target
 
 METRICS = ("learning_rate", "grad_norm", "weight_norm", "update_ratio", "activation_rms")
-"""Types of metrics. All but the last are of a node's own parameters; the last is of what leaves an output slot."""
+"""Metric types. All but the last measure a node's own parameters; the last measures one of its outputs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VNodeInfo:
-    """One VNode of the analysed network."""
+    """A VNode of a validated model, with its inferred shapes, parameters, edges and cost estimates."""
 
     node: Node
     position: int
-    """Index in the file's ``nodes``: the order of sums over VNodes."""
+    """Index in the definition's ``nodes``, which fixes the order of sums over VNodes."""
     inputs: tuple[TensorSpec, ...]
     outputs: tuple[TensorSpec, ...]
     parameters: tuple[ParameterSpec, ...]
-    """Those it owns; empty for a node that uses another's weight and nothing of its own."""
+    """Parameters that this VNode owns, without a weight that is tied to another node's."""
     tied_to: VNodeId | None
     """Holder of the weight that this node uses, if that is another node."""
     trainable: bool
-    """Has parameters of its own that the optimizer updates."""
+    """Whether this VNode has parameters of its own that the optimizer updates."""
     group: int
-    """Index of its kernel group."""
+    """Index of this VNode's kernel group."""
     in_edges: tuple[int | None, ...]
-    """Edge per input slot; ``None`` = a network input."""
+    """Index of the edge at each input slot; ``None`` = a model input."""
     out_edges: tuple[tuple[int, ...], ...]
-    """Edges per output slot, in the file's order: the order in which their gradients are summed."""
+    """Indexes of the edges at each output slot, in the file's order, in which their gradients are summed."""
     flops_per_row: int
-    """Forward."""
+    """FLOPs of the forward pass per example."""
     activation_bytes_per_row: int
-    """What backward needs kept, outputs included."""
+    """Bytes of activations per example that are saved for backward, outputs included."""
     parameter_bytes: int
     settings: Settings
-    """The config with every default filled in (``types.normalise_config``): what the kernels read."""
+    """The node's config with all defaults filled in, as its kernel reads it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,50 +51,48 @@ class KernelGroup:
 
     index: int
     vnodes: tuple[VNodeId, ...]
-    """In topological order."""
+    """The group's VNodes in topological order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Segment:
-    """Kernel groups on one host, executed as one unit. Edges are indexes into the definition's edges.
+    """A pipeline stage's unit of execution: kernel groups on one host that run as one program.
 
-    ``host`` is whatever the placement maps to (a peer id, or (peer, worker)). Fields in the order in which the
-    compute port takes and gives tensors.
+    ``host`` is a peer id or (peer, worker). Edges are indexes into the definition's. The compute port passes tensors in the fields' order.
     """
 
     index: int
     host: str
     vnodes: tuple[VNodeId, ...]
-    """In the network's topological order."""
+    """The segment's VNodes in the model's topological order."""
     in_edges: tuple[int, ...]
     """Edges that enter from other segments, ascending."""
     out_edges: tuple[int, ...]
     """Edges that leave to other segments, ascending."""
     inputs: tuple[int, ...]
-    """Positions in the definition's ``inputs`` that this segment takes."""
+    """Indexes of the model inputs that this segment reads."""
     costs: tuple[int, ...]
-    """Positions in the definition's ``costs`` whose node is here; their targets are inputs too."""
+    """Indexes of the losses that this segment computes, for which it also reads the targets."""
     states: tuple[VNodeId, ...]
-    """Holders of every parameter that this segment reads (ties included), in the file's order."""
+    """VNodes that own the parameters that this segment reads, tied ones included, in the file's order."""
     grads_out: tuple[int, ...]
-    """Those of ``in_edges`` whose gradient this segment sends upstream."""
+    """Incoming edges whose gradient this segment sends upstream."""
     grads_in: tuple[int, ...]
-    """Those of ``out_edges`` whose gradient this segment waits for."""
+    """Outgoing edges whose gradient this segment waits for."""
     gradient_vnodes: tuple[VNodeId, ...]
-    """VNodes here that compute the gradient of a weight (they have trainable parameters, or use a trainable tied weight,
-    and reach a cost)."""
+    """VNodes of this segment that compute a weight gradient: they use a trainable weight, own or tied, and reach a loss."""
     backward: bool
-    """There is something to compute backward (``grads_out`` or ``gradient_vnodes``)."""
+    """Whether this segment has a backward pass: it has ``grads_out`` or ``gradient_vnodes``."""
 
     @property
     def by_reference(self) -> bool:
-        """Takes rows of the dataset: the owner opens its microbatches."""
+        """Whether this segment reads examples from the dataset, so that the session's owner opens its microbatches."""
         return bool(self.inputs or self.costs)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
-    """The analysed network. Build with :func:`dcnr.model.analysis.analyse`."""
+    """A validated and annotated model (not the network of machines). Build with :func:`dcnr.model.analysis.analyse`."""
 
     id: NetworkId
     definition: Definition
@@ -105,21 +101,21 @@ class Network:
     """Topological order in which every kernel group is contiguous."""
     groups: tuple[KernelGroup, ...]
     gradient_edges: frozenset[int]
-    """Edges whose head reaches a cost, whose tensor is floating and upstream of which is a trainable parameter."""
+    """Edges that carry a gradient: they have a floating tensor, lead to a loss, and have a trainable parameter upstream."""
     gradient_uses: Mapping[VNodeId, tuple[VNodeId, ...]] = field(repr=False)
     """Per holder, the VNodes that compute a gradient of its parameters, in the file's order; see :meth:`uses`."""
     gradient_vnodes: frozenset[VNodeId] = field(repr=False)
     """VNodes that compute the gradient of any weight, their own or a tied one."""
     metrics: Mapping[VNodeId, tuple[MetricSpec, ...]] = field(repr=False)
-    """Per VNode that measures, its metrics in the file's order; what is about a tied weight is measured by its holder."""
+    """Metrics by the VNode that measures them, in the file's order. A metric of a tied weight is measured by its holder."""
     rewrites: tuple[str, ...] = ()
-    """What :mod:`dcnr.model.rewrite` changed; ``id`` is still that of the network as it was written."""
+    """Names of the graph rewrites (:mod:`dcnr.model.rewrite`) that were applied; ``id`` is still that of the model as written."""
     heads: Mapping[VNodeId, tuple[VNodeId, ...]] = field(default_factory=dict, repr=False)
-    """Per ``attention`` that stands for separate heads, the heads in order: its weights begin as theirs, one below another."""
+    """For each ``attention`` fused from separate heads, those heads in order. Its weights are theirs, concatenated by rows."""
 
     @property
     def results(self) -> tuple[OutputSpec, ...]:
-        """What a forward pass gives: the declared outputs, else what the costs compare, under the costs' names."""
+        """Outputs of a forward pass: the declared ones, or else the inputs of the losses, under the losses' names."""
         if self.definition.outputs:
             return self.definition.outputs
         compared = ((cost, self.vnodes[cost.node_id].in_edges[0]) for cost in self.definition.costs)
@@ -131,12 +127,11 @@ class Network:
         return sum(p.elements for info in self.vnodes.values() for p in info.parameters)
 
     def uses(self, holder: VNodeId) -> tuple[VNodeId, ...]:
-        """VNodes that compute a gradient of ``holder``'s parameters, in the order of ``nodes`` (the holder itself included
-        where it reaches a cost): the order in which these gradients are summed."""
+        """Returns the VNodes that compute a gradient of ``holder``'s parameters, itself too if it reaches a loss, in summation order."""
         return self.gradient_uses.get(holder, ())
 
     def tie_classes(self) -> tuple[tuple[VNodeId, ...], ...]:
-        """VNodes that share a weight, the holder first: one PNode must host them."""
+        """Returns the sets of VNodes that share a weight, each with the holder first. One PNode must host a whole set."""
         classes: dict[VNodeId, list[VNodeId]] = {}
         for info in self.vnodes.values():
             if info.tied_to is not None:
@@ -144,10 +139,7 @@ class Network:
         return tuple(tuple(members) for members in classes.values())
 
     def placement_units(self) -> tuple[tuple[int, ...], ...]:
-        """Indexes of kernel groups that one PNode must host: pieces of one required colocation group, and ties.
-
-        Units and their members ascend; every group is in exactly one unit.
-        """
+        """Partitions the kernel groups, in ascending order, into units that one PNode must host, because of colocation or tied weights."""
         pieces = kernel_groups.Pieces(len(self.groups))
         first: dict[str, int] = {}
         for group in self.groups:
@@ -178,16 +170,15 @@ class Network:
         return frozenset(found)
 
     def cost_targets(self) -> tuple[TensorSpec, ...]:
-        """What each of the definition's ``costs`` takes from its target column, without the batch axis."""
+        """Returns the shape (without the batch axis) and dtype of each loss's target."""
         infos = (self.vnodes[cost.node_id] for cost in self.definition.costs)
         return tuple(cost_target(info.node.type, info.settings, info.inputs[0]) for info in infos)
 
     def segments(self, placement: Mapping[VNodeId, str], only: frozenset[VNodeId] | None = None) -> tuple[Segment, ...]:
-        """Segments of a placement, in topological order of their (acyclic) quotient graph.
+        """Returns the segments of a placement in topological order. ``only``: the VNodes that take part; inference leaves out losses.
 
-        Host of group g at depth d = max over incoming edges of depth(source) + (1 if the hosts differ): groups with equal
-        (host, depth) form one segment, so every edge between two segments goes to a greater depth.
-        ``only``: a subset that takes part (serving leaves costs out); edges to VNodes outside do not exist.
+        A kernel group's depth is the largest number of host changes on a path to it. Groups with equal host and depth form one segment, so
+        every edge between segments leads to a greater depth, and there is no cycle.
         """
         edges = self.definition.edges
         taking_part = [v for v in self.order if only is None or v in only]

@@ -1,6 +1,6 @@
-"""The class of a catalogue entry, with its keys, slots, shapes, parameters, costs and arithmetic, and shared helpers.
+"""The public interface for node types: :class:`NodeType`, and helpers for its keys, shapes, parameters and cost estimates.
 
-Shapes do not include the batch axis; ``T`` is a sequence length. The tensors in a kernel have the batch axis first.
+Shapes do not include the batch axis; ``T`` is a sequence length. Tensors in a kernel have the batch axis first. A "row" is one example.
 """
 
 from __future__ import annotations
@@ -22,10 +22,9 @@ PRECISIONS: Final = tuple(DTYPE_OF)
 FLOATING: Final = frozenset(DTYPE_OF.values())
 DTYPE_BYTES: Final[Mapping[str, int]] = {"float32": 4, "float64": 8, "bfloat16": 2, "int64": 8}
 INPUT_DTYPES: Final = ("float32", "float64", "int64")
-"""Dtypes of a network's inputs. Datasets use numpy's dtypes, which do not include bfloat16."""
+"""Dtypes of a model's inputs. Datasets use numpy's dtypes, which do not include bfloat16."""
 HEAD_CHUNK: Final = 1 << 22
-"""Number of logits that ``Library.head_cross_entropy`` holds at a time: 16 MiB in float32. It is part of the arithmetic,
-because it decides which rows are multiplied together."""
+"""Logits per chunk of ``Library.head_cross_entropy``: 16 MiB in float32. It affects bits, by which rows are multiplied together."""
 INIT_STD: Final = 0.02
 DIMENSION_MOST: Final = 2**31 - 1
 """Largest dimension. Tensor libraries use 32-bit indexes in kernels, and a larger number is probably a typing error."""
@@ -48,7 +47,7 @@ class TensorSpec:
 
     @property
     def bytes(self) -> int:
-        """Bytes of one row."""
+        """Size of the tensor per example, in bytes."""
         return self.elements * DTYPE_BYTES[self.dtype]
 
     def __str__(self) -> str:
@@ -84,17 +83,16 @@ class ParameterSpec:
 
 
 class Mismatch(Exception):
-    """A violated shape rule: what was found and what was expected. It becomes a line of :class:`~dcnr.errors.InvalidNetwork`."""
+    """Raised by a shape rule for invalid inputs. Its message becomes a line of :class:`~dcnr.errors.InvalidNetwork`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Key:
-    """One config key. ``default`` None means absent, unless ``derive`` computes it from the other values.
+    """Schema of one config key of a node type. ``default=None`` means absent, unless ``derive`` computes it from the other values.
 
-    ``kind``: ``str``, ``bool``, ``int``, ``float`` or ``ints`` (a list of integers). ``none``: the text ``none`` means
-    absent. ``count``: of ``ints``, how many there are; a single integer then stands for that many equal ones. ``least`` and
-    ``below`` limit each of them. ``about`` describes the key and ``derived`` the value of ``derive``, both for the
-    documentation.
+    ``kind``: ``str``, ``bool``, ``int``, ``float`` or ``ints`` (a list). ``none``: the text ``none`` means absent. ``count``: the length of
+    ``ints``, to which a single integer is repeated. ``least`` and ``below`` bound each number. ``about`` documents the key, and ``derived``
+    the result of ``derive``.
     """
 
     name: str
@@ -113,7 +111,7 @@ class Key:
 
 Inputs = tuple[TensorSpec, ...]
 Count = Callable[[Settings, Inputs, Inputs], int]
-"""Computes a number for one row from the settings, the inputs and the outputs."""
+"""Computes a per-example estimate, such as FLOPs or bytes, from a node's settings, input specs and output specs."""
 
 
 def zero(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> int:
@@ -123,7 +121,7 @@ def zero(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> int:
 # --- arithmetic --------------------------------------------------------------------------------------------
 
 Tensor = Any
-"""Tensors of the library that computes, with the batch axis first."""
+"""A tuple of torch tensors, each with the batch axis first."""
 Tensors = tuple[Tensor, ...]
 Weights = Mapping[str, Tensor]
 """A node's parameters by name, a tied one included."""
@@ -131,36 +129,31 @@ Weights = Mapping[str, Tensor]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """Everything except tensors on which a kernel may depend. It is in the record or follows from (step, row)."""
+    """Context of one kernel call: all that a kernel may depend on besides tensors. It follows from the session's record, step and example."""
 
     vnode: VNodeId
     settings: Settings
     seed: int = 0
     step: int = 0
     first_row: int = 0
-    """Position of the first row in the step's batch."""
+    """Position of the microbatch's first example in the step's batch."""
     training: bool = False
     target: Tensor = None
-    """The target; for costs only."""
+    """Target tensor of the microbatch; for losses only."""
     valid: int = 0
-    """Valid targets in the complete step; for costs only."""
+    """Number of targets in the whole step that are not ignored; for losses only."""
     gradient: float = 0.0
-    """The gradient that the cost's value will get, if backward follows at once; 0 = not known. A cost may then compute its own
-    gradients together with its value."""
+    """Gradient that a loss's value will get if backward follows at once, so that it can fuse forward and backward; 0 = unknown."""
     ranked: bool = False
-    """Evaluation: a cost with classes also returns the rank of each target (:meth:`Library.ranks`), from which the accuracy
-    follows."""
+    """Whether a classification loss must also return each target's rank (:meth:`Library.ranks`), for the accuracy in an evaluation."""
 
 
 class Library(Protocol):
-    """The functions for kernels: torch, and a few that it lacks.
-
-    It is passed to every kernel instead of being imported, so that processes which only describe networks never load torch.
-    """
+    """The operations available to kernels: torch and a few extras. It is passed in, so that describing a model never imports torch."""
 
     torch: Any
     functional: Any
-    """``torch.nn.functional``."""
+    """The module ``torch.nn.functional``."""
 
     def dtype(self, settings: Settings) -> Any:
         """The dtype in which a node with these settings computes."""
@@ -173,23 +166,22 @@ class Library(Protocol):
     def rotate(
         self, tensor: Tensor, theta: float, scaling: float, rope_type: str = "linear", original_len: int = 0
     ) -> Tensor:
-        """Apply rotary positions to [rows, T, heads, size] (Su et al., 2021).
+        """Apply rotary position embeddings (RoPE; Su et al., 2021) to [rows, T, heads, size].
 
-        ``linear`` divides all positions by ``scaling``. ``llama3`` and ``yarn`` only divide the speeds of those rotations that are
-        slow for a sequence of ``original_len``."""
+        ``linear`` divides all positions by ``scaling``; ``llama3`` and ``yarn`` only scale frequencies that are low for ``original_len``.
+        """
         ...
 
     def dropout_mask(self, call: Call, tensor: Tensor, rate: float) -> Tensor:
-        """0 or 1 / (1 - rate) per element of ``tensor``: a function of (seed, VNode, step, row)."""
+        """Returns a dropout mask for ``tensor``, 0 or 1 / (1 - rate) per element, determined by seed, VNode, step and example."""
         ...
 
     def fixed_pattern(self, seed: int, length: int, rate: float) -> Tensor:
-        """Booleans [length, length], True with probability ``rate``: a function of (seed, row, column)."""
+        """Returns a boolean matrix [length, length], True with probability ``rate``, determined by seed, row and column."""
         ...
 
     def ranks(self, scores: Tensor, target: Tensor, ignored: int) -> Tensor:
-        """For each element of ``target`` [n], the number of classes before it when ``scores`` [n, classes] are sorted in
-        descending order; among equal scores, lower classes come first. Ignored targets have the rank ``classes``."""
+        """Returns each target's rank in its ``scores`` [n, classes], 0 = best. Lower classes win ties; ignored targets get ``classes``."""
         ...
 
     def head_cross_entropy(
@@ -204,50 +196,47 @@ class Library(Protocol):
         ranks: Tensor | None = None,
         gradient: Tensor | None = None,
     ) -> Tensor:
-        """The sum of the cross entropies of ``x @ weight.T`` over valid targets, without holding all logits at once.
+        """Returns the summed cross entropy of ``x @ weight.T`` over valid targets, in chunks, without holding all logits at once.
 
-        The :meth:`ranks` of the targets are written to ``ranks``, if it is given. ``gradient``: that which the sum will get, if
-        it is known; then the logits are computed once instead of twice. The bits are the same."""
+        The targets' :meth:`ranks` are written to ``ranks``, if given. With ``gradient``, that which the sum will get, the logits are
+        computed once instead of twice, with the same bits.
+        """
         ...
 
 
 Kernel = Callable[[Library, Tensors, Weights, Call], Tensors]
-"""The arithmetic of a type. It must not change its arguments or keep anything between calls."""
+"""The forward function of a node type. It must not change its arguments or keep state between calls."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Example:
-    """A small use of a type, with which its derivatives, limits and bits are tested. Every type needs one."""
+    """A small sample node, with which a node type's gradients, limits and bits are tested. Every type needs one."""
 
     config: Mapping[str, ConfigValue] = field(default_factory=dict)
     inputs: tuple[tuple[int, ...], ...] = ((3, 4),)
     """Shapes per input slot."""
     indexes: int = 0
-    """If it is not 0, inputs are integers below this number."""
+    """Exclusive upper bound of integer inputs, such as token ids; 0 = the inputs are floating."""
     positive: bool = False
-    """Inputs are probabilities."""
+    """Whether the inputs must be probabilities."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeType:
-    """One entry of the catalogue.
+    """A node type, such as ``linear``: its config keys, shape rule, parameters, forward function and cost estimates.
 
-    ``shape`` raises :class:`Mismatch`. ``check`` finds problems among the settings alone. ``inputs`` is the number of input
-    slots, ``None`` = two or more. ``tensor`` names the parameter that an alias shares, empty where the type has none to share.
-    ``factors``: bytes per row of the data for the gradients of its weights, if these are computed apart from backward.
-    ``kernel`` is the arithmetic; ``revision`` grows when it changes: sessions record the revisions of their types.
-    ``target`` makes the type a cost and gives the shape and dtype of its target column. ``ignored`` is then the value of
-    targets that do not count, ``None`` if all count.
-    ``orthogonalised``: Muon trains its matrices, and AdamW its other parameters.
-    ``flops`` is the work of a forward pass of one row; ``kept`` the bytes per row that backward needs in addition to the
-    outputs. ``views``: the outputs always use the memory of the input. ``casts_weights``: the kernel gets its weights in the dtype of the
-    computation. Without it, the kernel gets the stored weight, and casts the few rows that it uses. ``working`` gives the bytes, for a
-    number of rows, that the kernel needs only while it runs, without gradients. ``infer`` gives the builder the config that follows
-    from the inputs (and from the shape of a tied weight). ``purpose`` and ``shapes`` (inputs -> outputs, without the batch axis) are
-    for the documentation.
-    ``by_position``: each position of the outputs (their first axis) is computed from the same position of the inputs alone. Text is then
-    generated without computing earlier positions again, and the kernel also gets single positions, as [rows, 1, ..].
-    ``package``: name and version of the installed package that the type comes from, empty for our own.
+    - ``purpose``, ``shapes`` (inputs -> outputs, without the batch axis): documentation. ``package``: name and version; '' = built in.
+    - ``inputs``: number of input slots, ``None`` = two or more. ``shape``: infers the outputs, or raises :class:`Mismatch`.
+    - ``check``: finds problems in the settings alone. ``infer``: the config that follows from the inputs and a tied weight's shape.
+    - ``kernel``: the forward function. ``revision`` grows when its arithmetic changes; sessions record the revisions of their types.
+    - ``casts_weights``: the kernel gets its weights in the compute dtype. Otherwise it gets them as stored, and casts the rows it uses.
+    - ``tensor``: the parameter that can be tied, or ''. ``orthogonalised``: Muon trains the matrices, and AdamW the other parameters.
+    - ``target``: makes the type a loss, and gives its target's spec. ``ignored``: the target value that does not count, or ``None``.
+    - ``flops``: forward work per example. ``kept``: bytes per example that backward needs besides the outputs. ``factors``: bytes per
+      example kept for deferred weight gradients. ``working``: temporary bytes of the kernel for a number of examples, without gradients.
+    - ``views``: the outputs always share the input's memory.
+    - ``by_position``: each output position (first axis) depends only on the same input position. That allows KV-cached decoding, in which
+      the kernel also gets single positions, as [rows, 1, ..].
     """
 
     name: str
@@ -321,12 +310,12 @@ def integers(settings: Settings, name: str) -> tuple[int, ...]:
 
 def compute_dtype(settings: Settings) -> str:
     """The dtype in which a node computes: floating inputs and weights are cast to it, and outputs have it."""
-    # Costs have their own key, in addition to the one of every node.
+    # Losses have their own key, in addition to that of every node.
     return DTYPE_OF[str(settings.get("cost_precision") or settings["activation_precision"])]
 
 
 def taken(settings: Settings, inputs: Inputs) -> Inputs:
-    """The inputs of a node's kernel, with floating ones in the node's dtype."""
+    """Returns the input specs as a node's kernel sees them, with floating ones cast to its compute dtype."""
     wanted = compute_dtype(settings)
     if all(spec.dtype not in FLOATING or spec.dtype == wanted for spec in inputs):
         return inputs
@@ -382,12 +371,12 @@ def axis_of(found: TensorSpec, axis: int) -> int:
 
 
 def always(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> bool:
-    """For ``NodeType.by_position`` of elementwise types."""
+    """The ``NodeType.by_position`` rule of elementwise types, which never mix positions."""
     return True
 
 
 def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
-    """For ``NodeType.by_position`` of types that mix the values of the last axis, which may be the only one."""
+    """The ``NodeType.by_position`` rule of types that mix along the last axis: true unless that is the only axis."""
     return len(inputs[0].shape) > 1
 
 
@@ -406,12 +395,12 @@ def matrix(settings: Settings, name: str, shape: tuple[int, ...], std_key: str =
 
 
 def vector(settings: Settings, name: str, size: int, init: str) -> ParameterSpec:
-    """A bias (``zeros``) or a gain (``ones``)."""
+    """Declares a one-dimensional parameter: a bias (``zeros``) or a norm's gain (``ones``)."""
     dtype = DTYPE_OF[text(settings, "param_precision")]
     return ParameterSpec(name=name, shape=(size,), dtype=dtype, init=init, std=0.0)
 
 
-# --- costs, keys -------------------------------------------------------------------------------------------
+# --- cost estimates, keys ----------------------------------------------------------------------------------
 
 
 def positions(inputs: Inputs) -> int:
@@ -420,7 +409,7 @@ def positions(inputs: Inputs) -> int:
 
 
 def per_element(count: int) -> Count:
-    """FLOPs of an elementwise type; transcendental functions are counted as eight."""
+    """Returns the FLOPs estimate of an elementwise type with ``count`` per element. A transcendental function counts as eight."""
 
     def flops(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
         return count * sum(found.elements for found in inputs)
@@ -429,12 +418,12 @@ def per_element(count: int) -> Count:
 
 
 def products(_settings: Settings, inputs: Inputs, outputs: Inputs) -> int:
-    """FLOPs of a product of the first input with a matrix."""
+    """Returns the FLOPs of multiplying the first input by a matrix."""
     return 2 * inputs[0].elements * outputs[0].shape[-1]
 
 
 def kept_copies(count: int) -> Count:
-    """Backward needs ``count`` times the size of the first input."""
+    """Returns the ``kept`` estimate of a type that saves ``count`` times its first input for backward."""
 
     def kept(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
         return count * inputs[0].bytes

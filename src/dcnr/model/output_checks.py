@@ -1,4 +1,4 @@
-"""Checks what a definition says about outputs, costs and metrics."""
+"""Validates the outputs, losses and metrics of a model definition."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dcnr.model.slots import slot_numbers
 
 
 def check_ends(checks: Checks) -> tuple[CostSpec, ...]:
-    """Returns the costs whose node is there, with their defaults filled in."""
+    """Check outputs, losses and metrics, and return the losses whose node exists, with their defaults filled in."""
     for key, entries in (
         ("output", checks.given.outputs),
         ("cost", checks.given.costs),
@@ -66,7 +66,7 @@ def _check_metric(checks: Checks, entry: MetricSpec, position: int) -> None:
     if entry.type not in METRICS:
         checks.problem(node, f"found type {entry.type!r} at {text}, expected {', '.join(METRICS)}", entry.at)
     elif kind is None or settings is None:
-        pass  # The node itself is at fault, and said so.
+        pass  # The node itself is invalid, which has been reported.
     elif entry.type != "activation_rms":
         expected = "expected a VNode with trainable parameters, its own or tied ones"
         holder = checks.measured(position)
@@ -102,7 +102,7 @@ def _checked_costs(checks: Checks) -> tuple[CostSpec, ...]:
 
 
 def _weight(checks: Checks, cost: CostSpec, node: Node) -> float:
-    """Of that type: 1 would give another id than 1.0."""
+    """Returns a loss's weight as a finite float, because 1 would give another model id than 1.0."""
     try:
         if isinstance(cost.weight, int | float) and not isinstance(cost.weight, bool) and math.isfinite(cost.weight):
             return float(cost.weight)

@@ -1,4 +1,4 @@
-"""The node types of the first release (commit ``d1bf0d3``), as its records and PNodes know them. Nothing here ever changes."""
+"""The node types of DCNR's first release (commit ``d1bf0d3``), as its records and PNodes know them. Nothing here ever changes."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ tied_lm_head_ce 2 fusedlmheadce: in_dim!:int out_dim!:int ignore_index:int=-100 
   label_smoothing:float=0.0 z_loss:float=0.0
 transpose 1: axes!:ints
 """
-"""``name revision [many | two inputs] [matrices: for Muon] [aliases]: keys``, a key as ``name[!][~]:kind[=default][|choice..]``,
-``!`` required, ``~`` derived. It never changes."""
+"""The first release's catalogue, one type per line: ``name revision [many | two (inputs)] [matrices (for Muon)] [aliases]: keys``. A key is
+``name[!][~]:kind[=default][|choice..]``; ``!`` = required, ``~`` = derived."""
 
 
 def _descriptions() -> Iterator[dict[str, Any]]:
-    """The lines of the first release as its digest was made of them."""
+    """Parses the first release's catalogue into the descriptions from which its digest was computed."""
     for line in _FIRST_RELEASE.replace("\n  ", " ").strip().splitlines():
         head, _, keys = line.partition(":")
         name, revision, *words = head.split()
@@ -81,6 +81,6 @@ def _key(text: str) -> dict[str, Any]:
 
 
 RELEASED: Final[Mapping[str, Mapping[str, Any]]] = {found["name"]: found for found in _descriptions()}
-"""By name. ``*`` has the keys that are common to all nodes."""
+"""Descriptions of the first release's node types by name. ``*`` has the keys that are common to all nodes."""
 RELEASED_TYPES: Final = frozenset(RELEASED) - {"*"}
 RELEASED_NAMES: Final = RELEASED_TYPES | {alias for kind in RELEASED.values() for alias in kind["aliases"]}

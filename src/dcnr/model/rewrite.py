@@ -1,14 +1,13 @@
-"""Rewrites: parts of a network that are written one way and computed another.
+"""Graph rewrites, which fuse nodes of a model for execution. :func:`as_written` maps the weights back to their names in the file.
 
-They depend on the file alone, run before placement, touch only what they recognise whole, and never a declared output
-or what a metric names. A session's record names those that it was trained with. What they replace keeps its weights:
-:func:`as_written` gives them their names in the file.
+They depend on the file alone, run before placement, replace only complete patterns, and never a declared output or a metric's node. A
+session's record names those that it was trained with.
 
-``attention_heads``: ``attention_head`` nodes that are alike, read one tensor and are stacked become one ``attention``
-without output projection, under the id of the ``stack``; not where they name Muon as their optimizer, which works on
-each node's matrices as wholes. What a session chooses is no part of the file: its Muon, and clipping by each VNode's own
-norm (``--clip-scope vnode``), take the rewritten node as their unit, not its heads. ``tied_head``: a tied ``linear`` that feeds nothing but a
-``ce_logits`` cost becomes ``tied_lm_head_ce`` under the cost's id; in training alone, since elsewhere the logits are wanted.
+- ``attention_heads``: equal ``attention_head`` nodes that read one tensor and are stacked become one ``attention`` without output
+  projection, under the ``stack``'s id; not if they name Muon, which works on each node's whole matrices. A session's own Muon and
+  ``--clip-scope vnode`` are no part of the file, and take the fused node as their unit.
+- ``tied_head``: a tied ``linear`` that only feeds a ``ce_logits`` loss becomes ``tied_lm_head_ce`` under the loss's id. Only in training,
+  since inference needs the logits.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from dcnr.model.node_type import ParameterSpec
 from dcnr.model.types import COMMON_KEYS
 
 TRAINING = ("attention_heads", "tied_head")
-"""In the order in which they run."""
+"""Rewrites that apply to training, in the order in which they run."""
 SERVING = ("attention_heads",)
 
 T = TypeVar("T")
@@ -37,17 +36,14 @@ _COMMON = tuple(key.name for key in COMMON_KEYS)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Change:
-    """Nodes to replace, by id, and to leave out; ``edges`` by index, ``None`` = left out."""
+    """The result of a rewrite rule: replacements of nodes by id and of edges by index; ``None`` = delete it."""
 
     nodes: Mapping[VNodeId, Node | None]
     edges: Mapping[int, Edge | None]
 
 
 def rewritten(network: Network, names: Collection[str]) -> Network:
-    """``network`` as it is run: its id stays, ``rewrites`` names those of ``names`` that changed something.
-
-    ``network`` itself where none does. VNodes keep their places in ``nodes``, edges their order.
-    """
+    """Apply the rewrites ``names`` to a model, keeping its id and the order of nodes and edges. Returns ``network`` if none matches."""
     run = network
     for name in TRAINING:
         if name not in names:
@@ -71,10 +67,7 @@ def rewritten(network: Network, names: Collection[str]) -> Network:
 
 
 def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
-    """Tensors by ``<node id>.<name>`` of a rewritten network, under the keys of the file.
-
-    ``rows(tensor, first, last)`` cuts along the first axis.
-    """
+    """Maps a rewritten model's state dict to the keys of the original. ``rows(tensor, first, last)`` slices along the first axis."""
     found: dict[str, T] = {}
     for vnode, info in network.vnodes.items():
         for spec in info.parameters:
@@ -86,7 +79,7 @@ def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, in
 def as_nodes(
     network: Network, vnode: VNodeId, spec: ParameterSpec, tensor: T, rows: Callable[[T, int, int], T]
 ) -> list[tuple[VNodeId, T]]:
-    """One parameter of a rewritten network's VNode, by the nodes of the file. ``rows``: see :func:`as_written`."""
+    """Splits one parameter of a fused VNode among the original nodes. ``rows(tensor, first, last)`` slices along the first axis."""
     heads = network.heads.get(vnode, ())
     if not heads:
         return [(vnode, tensor)]
@@ -95,7 +88,7 @@ def as_nodes(
 
 
 def computed_in(written: Network, run: Network) -> dict[VNodeId, tuple[VNodeId, str]]:
-    """Nodes of the file that a rewrite computes inside another: the other, and the rewrite's name."""
+    """Maps each original node that was fused into another one to that node and the rewrite's name."""
     found = {head: (stack, "attention_heads") for stack, heads in run.heads.items() for head in heads}
     for vnode, info in run.vnodes.items():
         if (info.node.type, written.vnodes[vnode].node.type) == ("tied_lm_head_ce", "cost"):
@@ -105,23 +98,23 @@ def computed_in(written: Network, run: Network) -> dict[VNodeId, tuple[VNodeId, 
     return found
 
 
-# --- what is touched by nothing ------------------------------------------------------------------------------
+# --- matching ------------------------------------------------------------------------------------------------
 
 
 def _named(definition: Definition) -> frozenset[VNodeId]:
-    """Nodes that somebody asks for by name: their tensors must exist."""
+    """Returns the nodes that outputs or metrics refer to, which must not be fused away."""
     outputs = (entry.node_id for entry in definition.outputs)
     return frozenset([*outputs, *(entry.node_id for entry in definition.metrics)])
 
 
 def _only_reader(network: Network, info: VNodeInfo) -> int | None:
-    """The one edge that reads the node's one output."""
+    """Returns the only edge that leaves a node with a single output; ``None`` if there is not exactly one."""
     readers = [edge for slot in info.out_edges for edge in slot]
     return readers[0] if len(info.out_edges) == 1 and len(readers) == 1 else None
 
 
 def _source(network: Network, info: VNodeInfo) -> VNodeInfo | None:
-    """The node before a node of one input, where it is no input of the network."""
+    """Returns the predecessor of a single-input node; ``None`` if it reads a model input."""
     (edge,) = info.in_edges
     return None if edge is None else network.vnodes[network.definition.edges[edge].source]
 
@@ -173,7 +166,7 @@ def _attention_heads(network: Network) -> _Change:
 
 
 def _alike(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
-    """Heads of one kind, in one kernel group with their stack, that read one tensor and are read by the stack alone."""
+    """Whether heads can be fused: equal settings, their stack's kernel group, one common input, and no reader but the stack."""
     first = heads[0]
     if first.node.type != "attention_head" or stack.settings["axis"] not in (-1, len(stack.outputs[0].shape) - 1):
         return False
@@ -190,12 +183,12 @@ def _alike(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bo
             return False
     if stack.outputs[0].dtype != first.outputs[0].dtype:
         return False
-    # One unit of numerics before and after: heads that a file keeps apart may be placed apart.
+    # The kernel groups must stay the same: heads that a file keeps apart may be placed apart.
     return _colocation(stack) == _colocation(first)
 
 
 def _same_tensor(network: Network, one: VNodeInfo, other: VNodeInfo) -> bool:
-    """Both read the same slot, or slots of the same ``broadcast``."""
+    """Whether two nodes read the same output slot, or slots of the same ``broadcast``."""
     first, second = one.in_edges[0], other.in_edges[0]
     if first is None or second is None:
         return False
@@ -209,7 +202,7 @@ def _colocation(info: VNodeInfo) -> tuple[ConfigValue, ConfigValue]:
     return info.settings["colocate_group"], info.settings["colocate_policy"]
 
 
-# --- a tied head with its cost -------------------------------------------------------------------------------
+# --- a tied head with its loss -------------------------------------------------------------------------------
 
 
 def _tied_head(network: Network) -> _Change:
@@ -231,7 +224,7 @@ def _tied_head(network: Network) -> _Change:
         config: dict[str, ConfigValue] = {
             key: head.node.config.get(key) for key in ("in_dim", "out_dim", "tie_weight_alias", *_COLOCATION)
         }
-        # As settled, not as given: a default may follow from precisions of the nodes that end here.
+        # Resolved values, not given ones: a default may follow from the precisions of the nodes that are replaced.
         config |= {key: cost.settings[key] for key in _COST_KEYS}
         nodes[head.node.id] = None
         nodes[cost.node.id] = Node(id=cost.node.id, type="tied_lm_head_ce", config=config, at=cost.node.at)

@@ -1,4 +1,4 @@
-"""The input slots of a VNode: what enters each of them, and what to write where an edge or an input has a wrong one."""
+"""Assigns edges and model inputs to the input slots of a VNode, and explains wrong slot numbers."""
 
 from __future__ import annotations
 
@@ -12,28 +12,27 @@ from dcnr.model.node_type import NodeType
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Feed:
-    """An edge or an input of the network, as it was written."""
+    """An edge or a model input that feeds an input slot, as it was written."""
 
     slot: int
     edge: int | None
-    """Index of the edge; ``None`` = a network input."""
+    """Index of the edge; ``None`` = a model input."""
     name: str
-    """For messages."""
+    """Description of the edge or input, for messages."""
     at: Position | None
 
     @property
     def key(self) -> str:
-        """With which a network file chooses the slot."""
+        """The key with which a model file chooses the slot."""
         return "slot_id" if self.edge is None else "to_slot"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slots:
-    """What enters a VNode, and every problem with its place (``None`` = the VNode's own)."""
+    """The slot assignment of one VNode, and its problems, each with a source location (``None`` = the VNode's own)."""
 
     fed: dict[int, int | None]
-    """Input slot -> edge, or ``None`` for a network input. What has a wrong slot is at the free slot that its message
-    names, so that one mistake does not cause further messages."""
+    """Edge by input slot; ``None`` = a model input. A misplaced feed gets the slot that its message suggests, to avoid follow-up errors."""
     problems: tuple[tuple[str, Position | None], ...]
 
 
@@ -60,7 +59,7 @@ def assign_slots(kind: NodeType | None, feeds: Sequence[Feed]) -> Slots:
 
 
 def slot_numbers(slots: int | None) -> str:
-    """The numbers of so many slots; ``None`` = any number of slots."""
+    """Describes the valid slot numbers, such as "0 or 1", for a message; ``None`` = any number of slots."""
     if slots is None:
         return "0 or more"
     return "0" if slots < 2 else "0 or 1" if slots == 2 else f"0 to {slots - 1}"

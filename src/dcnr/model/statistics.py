@@ -1,7 +1,6 @@
-"""What a network costs, counted from its definition alone: the figures of ``dcnr model analyze``.
+"""Parameter, FLOP, memory and traffic figures of a model, for ``dcnr model analyze``. The bytes are those that placement reserves.
 
-Work is in FLOPs of the forward pass; a training step costs about three times that. Bytes are those that admission and
-placement reckon with, so what is printed here is what a PNode will be asked for.
+FLOPs are those of the forward pass; a training step takes about three times as many.
 """
 
 from __future__ import annotations
@@ -17,11 +16,7 @@ from dcnr.model.network import Network
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """VNodes hosted together: one alone, a kernel group, or the whole network.
-
-    What several parts need is not the sum of what each needs alone, for tensors that arrive from another host are held
-    there too.
-    """
+    """Figures of VNodes on one host: one, a kernel group, or the model. Memory is not additive: a host also holds received tensors."""
 
     vnodes: tuple[VNodeId, ...]
     parameters: int
@@ -32,7 +27,7 @@ class Part:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeFigures:
-    """``bytes_per_microbatch`` cross a link forward, and where ``gradient``, as many come back."""
+    """Traffic of one edge if it crosses hosts. If it carries a ``gradient``, as many bytes come back."""
 
     index: int
     bytes_per_row: int
@@ -45,25 +40,25 @@ class Figures:
     total: Part
     tokens_per_row: int
     vnodes: tuple[Part, ...]
-    """In the file's order."""
+    """Figures of each VNode alone, in the file's order."""
     groups: tuple[Part, ...]
-    """By index."""
+    """Figures of each kernel group, by index."""
     edges: tuple[EdgeFigures, ...]
-    """In the file's order."""
+    """Traffic of each edge, in the file's order."""
 
     @property
     def flops_per_token(self) -> float:
-        """Forward."""
+        """FLOPs of the forward pass per token."""
         return self.total.flops_per_row / self.tokens_per_row
 
 
 def tokens_per_row(network: Network) -> int:
-    """Elements of the longest integer input; 1 where a network takes none: a row of columns counts as one token."""
+    """Returns the tokens per example: the size of the largest integer input, or 1 if the model has none."""
     return max((math.prod(entry.shape) for entry in network.definition.inputs if entry.dtype == "int64"), default=1)
 
 
 def figures(network: Network, *, rows: int, window: int, optimizer: str, momentum: float) -> Figures:
-    """``rows`` of a microbatch, ``window`` open microbatches; ``optimizer`` and ``momentum`` are the session's."""
+    """Compute a model's figures for ``window`` in-flight microbatches of ``rows`` examples, with the session's optimizer."""
 
     def part(vnodes: Iterable[VNodeId]) -> Part:
         members = tuple(vnodes)

@@ -1,4 +1,4 @@
-"""Ready-made networks, as graphs that can be read, changed and built on.
+"""Ready-made models, as graphs that can be read, changed and built on.
 
 Each block of a decoder has two kernel groups, attention and feed-forward, which may be on different PNodes. Both start with a
 ``broadcast``, so that one tensor enters the group instead of two.
@@ -16,7 +16,7 @@ from dcnr.model.node_type import INIT_STD
 
 
 def _part(block: int, name: str) -> tuple[str, str]:
-    """A kernel group within a block, and the prefix of its nodes' ids, which is the block's name alone."""
+    """Returns the name of a block's kernel group, and the prefix of its node ids, which is the block's name alone."""
     return f"block_{block}_{name}", f"block_{block}"
 
 
@@ -32,10 +32,10 @@ def gpt(
     precision: str = "float32",
     param_precision: str = "",
 ) -> Graph:
-    """A decoder in pre-norm form (Radford et al., 2019) with rotary positions (Su et al., 2021).
+    """A GPT-style pre-norm decoder (Radford et al., 2019) with RoPE (Su et al., 2021).
 
-    Takes int64 ``tokens`` [context] and ``targets`` [context], gives ``logits`` [context, vocab]. Projections that
-    end a residual branch start at 0.02 / sqrt(2 * layers). ``tied``: the head is the embedding.
+    Takes int64 ``tokens`` [context] and ``targets`` [context], gives ``logits`` [context, vocab]. Projections that end a residual branch
+    are initialized with std 0.02 / sqrt(2 * layers). ``tied``: the head shares the embedding's weight.
     """
     if dim % heads:
         raise UsageError(f"dim {dim} is not divisible by {heads} heads")
@@ -80,10 +80,10 @@ def llama(
     precision: str = "float32",
     param_precision: str = "",
 ) -> Graph:
-    """A decoder as in Touvron et al., 2023: rmsnorm, rotary positions, grouped heads (Ainslie et al., 2023), swiglu, no biases.
+    """A Llama-style decoder (Touvron et al., 2023): RMSNorm, RoPE, grouped-query attention (Ainslie et al., 2023), SwiGLU, no biases.
 
-    Takes and gives what :func:`gpt` does. ``kv_heads``: heads of keys and values, half of ``heads`` where it is even.
-    ``hidden``: width of the feed-forward, 8/3 of ``dim`` in steps of 32. Its first linear holds the value, then the gate.
+    Inputs and outputs are those of :func:`gpt`. ``kv_heads`` defaults to half of ``heads`` if that is even. ``hidden``, the feed-forward
+    width, defaults to 8/3 of ``dim``, rounded up to a multiple of 32. The first linear layer holds the value, then the gate.
     """
     if dim % heads:
         raise UsageError(f"dim {dim} is not divisible by {heads} heads")
@@ -127,11 +127,9 @@ def published(
     precision: str = "float32",
     param_precision: str = "",
 ) -> Graph:
-    """A decoder whose attention heads are nodes of their own, whose every fan-out is a ``broadcast``, and whose tied head
-    comes after a gated layer.
+    """A decoder with a node per attention head, an explicit ``broadcast`` at every fan-out, and a gated layer before its tied head.
 
-    Takes ``tokens`` and ``targets`` [context]. It declares no output, so that in training the logits are never held whole;
-    generation reads them at the cost.
+    Takes ``tokens`` and ``targets`` [context]. It has no output, so training never holds all logits; generation reads them at the loss.
     """
     if dim % heads:
         raise UsageError(f"dim {dim} is not divisible by {heads} heads")
@@ -169,7 +167,7 @@ def mlp(
     precision: str = "float32",
     param_precision: str = "",
 ) -> Graph:
-    """Linear layers with relu between them: column ``x`` [inputs] to column ``y`` ([outputs] for mse, a class for ce_logits)."""
+    """A multilayer perceptron with ReLU, from column ``x`` [inputs] to column ``y`` ([outputs] for mse, a class for ce_logits)."""
     graph = Graph(name, precision, param_precision)
     current = graph.input("x", [inputs], "float64" if precision == "float64" else "float32", column="x")
     for index, width in enumerate(hidden):
@@ -188,10 +186,10 @@ PRESETS: Mapping[str, tuple[str, Callable[..., Graph], Mapping[str, Any]]] = {
     "published-small": ("gpt", published, {"layers": 6, "vocab": 10_000, "context": 128}),
     "published-large": ("gpt", published, {"layers": 8, "vocab": 32_768, "context": 512}),
 }
-"""By name: the template that they belong to, what builds them, and their sizes."""
+"""Preset models by name: (template name, builder function, size arguments)."""
 
 
 def preset(name: str, **changed: Any) -> Graph:
-    """A network of :data:`PRESETS`, with some of its sizes ``changed``."""
+    """Build a model of :data:`PRESETS`, with some of its sizes ``changed``."""
     _, build, sizes = PRESETS[name]
     return build(**{**sizes, **changed})

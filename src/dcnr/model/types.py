@@ -1,8 +1,4 @@
-"""The catalogue of node types.
-
-An entry describes the config keys, tensor shapes, parameters and costs of a type. The entries are in
-:mod:`dcnr.model.catalogue`, one file per family. This module joins them into one table and checks config values.
-"""
+"""The catalogue of node types: joins the entries of :mod:`dcnr.model.catalogue` into one table, and validates node configs."""
 
 from __future__ import annotations
 
@@ -29,7 +25,7 @@ from dcnr.model.node_type import (
 from dcnr.model.released import RELEASED_NAMES
 
 OPTIMIZER_KEYS: Final = ("optimizer", "lr_scale", "weight_decay", "trainable", "init", "init_std", "output_init_std")
-"""Keys that only the holder of a weight may have, not a node that uses the weight of another one."""
+"""Config keys that only the holder of a weight may have, not a node that is tied to it."""
 
 COMMON_KEYS: Final[tuple[Key, ...]] = (
     Key(
@@ -86,10 +82,9 @@ ALIKE_LENGTH_MOST: Final = 64
 COMPARED_MOST: Final = 50
 """Number of known names, those with the most similar letters, that are compared in detail."""
 PROBLEM_MOST: Final = 1000
-"""Longest text of a problem. The middle of a longer one is left out."""
+"""Maximum length of one problem's message. The middle of a longer one is left out."""
 NAMED_MOST: Final = 20
-"""Largest number of nodes shown for a cycle, and of unknown names for which a similar one is searched. A hostile file could
-have thousands of both."""
+"""Limit on the nodes shown for a cycle, and on the unknown names that get a suggestion. A hostile file could have thousands."""
 KEYS_MOST: Final = 64
 """Largest number of config keys of a node: more than twice as many as any type has. Each unknown key costs a search."""
 
@@ -107,15 +102,14 @@ BUILT_IN: Final[tuple[NodeType, ...]] = (
 _types: dict[str, NodeType] = {kind.name: kind for kind in BUILT_IN}
 _by_any_name: dict[str, NodeType] = {name: kind for kind in BUILT_IN for name in (kind.name, *kind.aliases)}
 CATALOGUE: Final[Mapping[str, NodeType]] = _types
-"""Every type by its first name, with those of installed packages after :func:`register`."""
+"""All node types by primary name, including those of installed packages after :func:`register`."""
 
 
 def register(kinds: Iterable[NodeType]) -> None:
-    """Add types of installed packages, before any network is read.
+    """Add the node types of installed packages, all or none, before any model is read.
 
-    Raises ``ValueError`` for a type without ``package`` and for a name that another type has. Our own types that are
-    younger than the first release give way, so that no new version takes a name from a package. After an error, nothing is
-    added.
+    Raises ``ValueError`` for a type without ``package`` and for a name that is taken. Built-in types that are newer than the first release
+    give way, so that no new version takes a name from a package.
     """
     found, by_any_name = dict(_types), dict(_by_any_name)
     for kind in sorted(kinds, key=lambda kind: kind.name):
@@ -139,14 +133,14 @@ def register(kinds: Iterable[NodeType]) -> None:
 
 
 def cost_target(type_name: str, settings: Settings, found: TensorSpec) -> TensorSpec:
-    """The target of a cost of this type."""
+    """Returns the spec of the target that a loss node of this type needs for its input."""
     target = CATALOGUE[type_name].target
     assert target is not None
     return target(settings, found)
 
 
 def find_type(name: str) -> NodeType | str:
-    """The entry for a type's name or alias, or a text that says what is wrong."""
+    """Returns the node type with this name or alias, or an error message."""
     known = _by_any_name.get(name)
     if known is not None:
         return known
@@ -160,7 +154,7 @@ def find_type(name: str) -> NodeType | str:
 
 
 def takes_text(type_name: str, name: str) -> bool:
-    """Whether this config key of the type is a text."""
+    """Whether this config key of a node type takes a string."""
     kind = _by_any_name.get(type_name)
     return any(key.name == name and key.kind == "str" for key in (*(kind.keys if kind else ()), *COMMON_KEYS))
 
@@ -171,7 +165,7 @@ def orthogonalised(type_name: str, parameter: ParameterSpec) -> bool:
 
 
 def nearest(name: str, known: Sequence[str], otherwise: str = "") -> str:
-    """The most similar known name, else ``otherwise``, or a list of all names."""
+    """Suggests the most similar known name for a message; else ``otherwise``, or a list of all names."""
     close: list[str] = []
     if len(name) <= ALIKE_LENGTH_MOST:
         letters = set(name)
@@ -193,7 +187,7 @@ def fewer(names: list[str], most: int = NAMED_MOST) -> list[str]:
 
 
 def cut(problem: str) -> str:
-    """A problem with at most the allowed length; the middle of a longer one is left out."""
+    """Shortens an error message to ``PROBLEM_MOST`` characters by leaving out its middle."""
     half = PROBLEM_MOST // 2
     return problem if len(problem) <= PROBLEM_MOST else f"{problem[:half]} .. {problem[-half:]}"
 
@@ -297,19 +291,18 @@ class Normalised:
     """A node's config in canonical form. ``settings`` are only valid if ``problems`` is empty."""
 
     config: Settings
-    """Values in their declared types without defaults, as used for the network's id."""
+    """Typed config values without defaults, as hashed for the model's id."""
     settings: Settings
     problems: tuple[tuple[str, str], ...]
-    """Problems, each with its key ('' = several keys)."""
+    """Problems as (config key, message); the key is '' if several are involved."""
 
 
 def normalise_config(
     kind: NodeType, config: Mapping[str, ConfigValue], precision: str, param_precision: str = ""
 ) -> Normalised:
-    """Convert strings, check every key, and make two forms: without defaults, and with all defaults filled in.
+    """Validate and convert a node's config, and return it in two forms: without defaults, and with all defaults filled in.
 
-    ``precision`` is that of the network's activations, ``param_precision`` that of its parameters ('' = the same). A value of
-    ``None`` is an absent key.
+    ``precision`` and ``param_precision`` ('' = the same) are the model's. A value of ``None`` is an absent key.
     """
     keys = {key.name: key for key in (*kind.keys, *COMMON_KEYS)}
     problems: list[tuple[str, str]] = []

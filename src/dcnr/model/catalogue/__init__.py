@@ -1,1 +1,1 @@
-"""The catalogue's entries, one file per family; :mod:`dcnr.model.types` joins them."""
+"""The built-in node types, one file per family; :mod:`dcnr.model.types` joins them into the catalogue."""

@@ -1,4 +1,4 @@
-"""Attention between positions: attention, attention_head, mask."""
+"""Node types for attention: attention, attention_head, mask."""
 
 from __future__ import annotations
 
@@ -45,14 +45,13 @@ def _expect_sequence(settings: Settings, found: TensorSpec) -> None:
 
 
 def _scores(settings: Settings, steps: int, width: int) -> int:
-    """FLOPs of the products with keys and values. Causal kernels skip later positions. A window is a mask, and kernels with a mask
-    compute all positions."""
+    """Returns the FLOPs of QK^T and of the weighted values. Causal kernels skip half; with a window's mask they compute all positions."""
     skipped = bool(settings["causal"]) and settings.get("window") is None
     return 4 * steps * steps * width // (2 if skipped else 1)
 
 
 def _part(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
-    """``q``, ``k`` or ``v`` of [rows, T, input_dim] as [rows, T, heads, head_dim], normalised and rotated."""
+    """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
     size = integer(settings, "head_dim")
     made = lib.functional.linear(tensor, weights[f"{name}.weight"], weights.get(f"{name}.bias"))
     part = made.view(*tensor.shape[:2], heads, size)
@@ -65,7 +64,7 @@ def _part(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int,
 
 
 def _stretch(settings: Settings) -> tuple[float, str, int]:
-    """Scaling, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
+    """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
     if settings.get("rope_scaling") is None:
         return 1.0, "linear", 0
     original = 0 if settings["rope_original_len"] is None else integer(settings, "rope_original_len")
@@ -73,7 +72,7 @@ def _stretch(settings: Settings) -> tuple[float, str, int]:
 
 
 def _looked_at(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
-    """Booleans [T, T]: the key (column) lies within the window of the query (row)."""
+    """Returns the sliding-window mask [T, T]: whether the key (column) lies within the window of the query (row)."""
     place = lib.torch.arange(length)
     distance = place.unsqueeze(1) - place
     return (distance < window) & ((distance >= 0) if causal else (distance > -window))
@@ -180,8 +179,8 @@ def _attention_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 
 def _attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    """q, k and v before and after norm and rotation, the heads' output and the softmax's log-sums. With a window, which fused kernels
-    do not support, also the scores."""
+    """Returns the bytes saved for backward: q, k, v before and after norm and RoPE, the heads' output, and the softmax's log-sum-exp. With
+    a window, which fused kernels do not support, the scores are saved too."""
     heads, steps = integer(settings, "num_heads"), inputs[0].shape[0]
     width = (2 * heads + 2 * integer(settings, "num_kv_heads")) * integer(settings, "head_dim")
     copies = 1 + (settings["position_encoding"] == "rope") + (settings["qk_norm"] == "rms")
@@ -190,7 +189,7 @@ def _attention_kept(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 
 def _attention_factors(settings: Settings, inputs: Inputs, _: Inputs) -> int:
-    """What the projections read, and the gradients of what they give."""
+    """Returns the bytes kept for deferred weight gradients: the projections' inputs and output gradients."""
     matrices = [p.shape for p in _attention_parameters(settings) if len(p.shape) == 2]
     read = integer(settings, "input_dim") + (matrices[-1][1] if settings["output_projection"] else 0)
     return inputs[0].shape[0] * (read + sum(rows for rows, _ in matrices)) * DTYPE_BYTES[inputs[0].dtype]
@@ -211,7 +210,7 @@ def _whole_head(settings: Settings) -> ConfigValue:
 
 
 def _usual_scale(settings: Settings) -> ConfigValue:
-    """1 / sqrt(head_dim), computed as torch does. Yarn also sharpens the attention (Peng et al., 2023, section 3.4)."""
+    """Returns the default score scale: 1 / sqrt(head_dim) as torch computes it, with YaRN's correction (Peng et al., 2023, section 3.4)."""
     head, scaling = settings.get("head_dim"), settings.get("rope_scaling")
     if not isinstance(head, int):
         return None
@@ -291,7 +290,7 @@ def _mask_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _mask(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
-    """The random part is a fixed pattern, also outside of training. A position always attends to itself."""
+    """Masks attention scores. The random part is a fixed pattern, also outside of training, and never hides the diagonal."""
     settings, (x,) = call.settings, inputs
     length, rate = x.shape[-1], number(settings, "random_prob")
     hidden = lib.torch.zeros(length, length, dtype=lib.torch.bool)
@@ -305,7 +304,7 @@ def _mask(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
 
 
 MASK_MOST = {"float32": 3.4028234663852886e38, "bf16": 3.3895313892515355e38}
-"""The largest number of a precision: torch refuses to fill with a larger one."""
+"""Largest finite value of each precision, which bounds ``mask_val``: torch refuses to fill with a larger one."""
 _QK_EPS = 1e-6
 """Epsilon of the norm of queries and keys, as in published models."""
 _CAUSAL = Key(name="causal", kind="bool", default=True, about="Whether positions attend to earlier positions only.")

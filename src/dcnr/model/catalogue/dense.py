@@ -1,4 +1,4 @@
-"""Products with a weight: linear, embedder."""
+"""Node types with a weight matrix: linear, embedder."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _linear(lib: Library, inputs: Tensors, weights: Weights, _: Call) -> Tensors
 def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | None) -> Settings:
     known: dict[str, ConfigValue] = {"in_dim": inputs[0].shape[-1]} if inputs[0].shape else {}
     if tied is not None:
-        # A tied node rarely needs its own bias, and a bias prevents that a head is computed together with its cost.
+        # A tied node rarely needs its own bias, and a bias prevents fusing a head with its loss.
         known |= {"out_dim": tied[0], "bias": False}
     return known
 

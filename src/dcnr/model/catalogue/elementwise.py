@@ -1,4 +1,4 @@
-"""Functions of single elements or of the last axis: activations, dropout, scale."""
+"""Node types that work elementwise or along the last axis: activations, softmax, dropout, scale."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _swiglu_shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 
 def _swiglu(lib: Library, inputs: Tensors, _weights: Weights, _call: Call) -> Tensors:
-    """Value first: x[:n] * silu(x[n:]) (Shazeer, 2020)."""
+    """SwiGLU with the value first: x[:n] * silu(x[n:]) (Shazeer, 2020)."""
     value, gate = inputs[0].chunk(2, dim=-1)
     return (value * lib.functional.silu(gate),)
 
@@ -60,7 +60,7 @@ _SAME = "[..] -> [..]"
 
 
 def _activation(name: str, purpose: str, flops: int, function: Callable[[Library, Tensor], Tensor]) -> NodeType:
-    """A function of single elements without settings."""
+    """Creates the node type of an elementwise activation without config keys."""
     return NodeType(
         name=name,
         purpose=purpose,

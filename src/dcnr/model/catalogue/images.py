@@ -1,4 +1,4 @@
-"""Types that slide a window over images and sequences with channels first: conv1d, conv2d, maxpool2d, avgpool2d."""
+"""Node types for convolution and pooling, channels first: conv1d, conv2d, maxpool2d, avgpool2d."""
 
 from __future__ import annotations
 
@@ -32,25 +32,25 @@ from dcnr.model.node_type import (
 )
 
 _AXES = {1: "length", 2: "height, width"}
-"""Axes over which a window slides, by their number."""
+"""Names of the spatial axes by their number, for messages."""
 
 
 def _sizes(settings: Settings, name: str) -> tuple[int, ...]:
-    """The value of a key for each axis."""
+    """Returns a config value as a tuple with one entry per spatial axis."""
     value = settings[name]
     assert isinstance(value, int | tuple)
     return value if isinstance(value, tuple) else (value,)
 
 
 def _extents(settings: Settings) -> tuple[int, ...]:
-    """Elements from the first to the last that a window reads, for each axis."""
+    """Returns the dilated kernel size for each spatial axis."""
     kernel = _sizes(settings, "kernel_size")
     dilation = _sizes(settings, "dilation") if "dilation" in settings else (1,) * len(kernel)
     return tuple(step * (size - 1) + 1 for size, step in zip(kernel, dilation, strict=True))
 
 
 def _places(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
-    """The number of positions of the window along each axis of an input [channels, ..]; below 1 if it does not fit."""
+    """Returns the output size along each spatial axis of an input [channels, ..]; below 1 if the kernel does not fit."""
     keys = (_sizes(settings, "padding"), _extents(settings), _sizes(settings, "stride"))
     return tuple(
         (size + 2 * pad - extent) // stride + 1
@@ -59,7 +59,7 @@ def _places(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
 
 
 def _checked_places(settings: Settings, found: TensorSpec, channels: int | None) -> tuple[int, ...]:
-    """The same for an input that may be wrong. Raises :class:`Mismatch`. ``channels``: how many there must be."""
+    """Validate an input with ``channels`` (``None`` = any), and return the spatial output sizes. Raises :class:`Mismatch`."""
     expect_float(settings, found)
     extents, padding = _extents(settings), _sizes(settings, "padding")
     names = f"[{'channels' if channels is None else channels}, {_AXES[len(extents)]}]"
@@ -97,7 +97,7 @@ def _convolution_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
 
 
 def _window_elements(settings: Settings) -> int:
-    """What one output of a convolution is computed from."""
+    """Returns the fan-in of a convolution: the input elements per output element."""
     read = integer(settings, "in_channels") // integer(settings, "groups")
     return read * math.prod(_sizes(settings, "kernel_size"))
 
@@ -107,7 +107,7 @@ def _convolution_flops(settings: Settings, _inputs: Inputs, outputs: Inputs) -> 
 
 
 def _convolution_working(settings: Settings, inputs: Inputs, rows: int) -> int:
-    """Bytes of the windows as a matrix: libraries have kernels without it for float32 only, and those need it for a row."""
+    """Returns the bytes of the im2col buffer: for all examples, but in float32, for which libraries have direct kernels, for only one."""
     places = math.prod(_places(settings, inputs[0]))
     elements = places * integer(settings, "in_channels") * math.prod(_sizes(settings, "kernel_size"))
     dtype = compute_dtype(settings)

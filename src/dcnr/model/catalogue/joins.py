@@ -1,4 +1,4 @@
-"""Types that combine or copy tensors: broadcast, stack, add, multiply, matmul."""
+"""Node types that combine or copy tensors: broadcast, stack, add, multiply, matmul."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Costs: cost, and tied_lm_head_ce, which combines a head with its cost."""
+"""Node types for losses: ``cost``, and ``tied_lm_head_ce``, which fuses a language model head with its cross entropy."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def _cost_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _cost_target(settings: Settings, found: TensorSpec) -> TensorSpec:
-    """Class indexes for cross entropy; for mse a tensor like the input, in a dtype that numpy has."""
+    """Returns the target's spec: class indexes for cross entropy; for mse a tensor like the input, in a dtype that numpy has."""
     if settings["cost_function"] == "mse":
         return TensorSpec(shape=found.shape, dtype=from_numpy(found.dtype))
     return _classes(settings, found)
@@ -95,7 +95,7 @@ def _head_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 
 def _head_working(settings: Settings, inputs: Inputs, rows: int) -> int:
-    """Bytes for a chunk of the logits and for computing their log-sums."""
+    """Returns the temporary bytes for one chunk of logits and its log-sum-exp."""
     vocabulary = integer(settings, "out_dim")
     logits = min(rows * positions(inputs) * vocabulary, max(HEAD_CHUNK, vocabulary))
     return 2 * logits * DTYPE_BYTES[text(settings, "cost_precision")]
@@ -106,7 +106,7 @@ def _ignored(settings: Settings) -> int | None:
 
 
 def _cost(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
-    """Sum over this microbatch's valid targets / valid targets of the complete step, so that the split has no influence."""
+    """Returns the microbatch's summed loss divided by the whole step's valid targets, so that the microbatch size has no influence."""
     settings, target, (x,) = call.settings, call.target, inputs
     if text(settings, "cost_function") == "mse":
         if target.shape != x.shape:
@@ -119,7 +119,7 @@ def _cost(lib: Library, inputs: Tensors, _: Weights, call: Call) -> Tensors:
 
 
 def _cross_entropy(lib: Library, x: Tensor, target: Tensor, settings: Settings) -> Tensor:
-    """The sum over valid elements of ``target`` [n]; ``x`` [n, classes]."""
+    """Returns the summed cross entropy of ``x`` [n, classes] over the valid elements of ``target`` [n]."""
     ignored, smoothing = integer(settings, "ignore_index"), number(settings, "label_smoothing")
     z = number(settings, "z_loss")
     if text(settings, "cost_function") == "ce_logits":
@@ -142,7 +142,7 @@ def _head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensor
     settings = call.settings
     ranks = lib.torch.empty(call.target.numel(), dtype=lib.torch.int64) if call.ranked else None
     valid = max(call.valid, 1)
-    # What backward makes of the division below.
+    # The gradient that backward will pass through the division below.
     gradient = lib.torch.full((), call.gradient, dtype=inputs[0].dtype) / valid if call.gradient else None
     total = lib.head_cross_entropy(
         inputs[0].reshape(-1, inputs[0].shape[-1]),

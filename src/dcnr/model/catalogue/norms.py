@@ -1,4 +1,4 @@
-"""Normalisations: layernorm and rmsnorm of the last axis, groupnorm of groups of channels."""
+"""Node types for normalization: layernorm and rmsnorm over the last axis, groupnorm over groups of channels."""
 
 from __future__ import annotations
 
@@ -44,7 +44,6 @@ def _layernorm(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> T
 
 
 def _rmsnorm(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    """Zhang and Sennrich, 2019."""
     size, eps = (integer(call.settings, "dim"),), number(call.settings, "eps")
     return (lib.functional.rms_norm(inputs[0], size, weights["weight"], eps),)
 

@@ -1,4 +1,4 @@
-"""Types that rearrange values: reshape, transpose, slice, flatten."""
+"""Node types that rearrange values: reshape, transpose, slice, flatten."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ TYPES = (
         kernel=lambda _lib, inputs, _weights, call: (
             inputs[0].reshape(inputs[0].shape[0], *integers(call.settings, "target_shape")),
         ),
-        # A single position has another first axis, so :mod:`dcnr.compute.serving` reshapes by itself.
+        # A single position has another first axis, so the KV-cached decoder reshapes by itself.
         by_position=lambda _settings, inputs, outputs: inputs[0].shape[:1] == outputs[0].shape[:1],
         examples=(Example(config={"target_shape": (2, -1)}), Example(config={"target_shape": (4, 3, 1)})),
         check=_reshape_check,

@@ -1,7 +1,6 @@
-"""Loads node types from installed packages, by the entry-point group ``dcnr.nodes``.
+"""Loads custom node types from installed packages: entry points in ``dcnr.nodes``, each a ``NodeType`` or a sequence of them.
 
-An entry point refers to a :class:`~dcnr.model.node_type.NodeType` or a sequence of them. Code is never sent to other
-machines: a network with such a type only runs where the same package is installed, which the catalogue's digest shows.
+Code is never sent to other machines: a model with such a type only runs where the same package is installed.
 """
 
 from __future__ import annotations
@@ -20,15 +19,12 @@ GROUP = "dcnr.nodes"
 
 @functools.cache
 def install() -> None:
-    """Add every installed type to the catalogue, once per process and before any network is read.
-
-    Raises :class:`UsageError` with the name of a package whose types cannot be added.
-    """
+    """Register all installed node types, once per process and before any model is read. Raises :class:`UsageError` for a bad package."""
     register_from(entry_points(group=GROUP))
 
 
 def register_from(points: Iterable[EntryPoint]) -> None:
-    """Raises :class:`UsageError`."""
+    """Register the node types of these entry points. Raises :class:`UsageError` with the name of a bad package."""
     for point in sorted(points, key=lambda point: point.name):
         package = "a package" if point.dist is None else f"{point.dist.name} {point.dist.version}"
         where = f"entry point {point.name!r} of {package} in group {GROUP}"

@@ -1,8 +1,8 @@
-"""Reads and writes network files in YAML. Every problem is reported with line and column.
+"""Reads and writes model files in YAML. Every problem is reported with line and column.
 
-A file may come from anybody, so only the events of the YAML parser are used. They are turned into a tree of plain
-mappings, sequences and texts. Anchors, aliases, tags and duplicate keys are refused, and depth and size are limited. The
-type of a text follows from its key, so ``on`` and ``no`` are valid ids, and ``1e-5`` is a number.
+Files are untrusted, so only the YAML parser's events are used, to build a tree of plain mappings, sequences and strings. Anchors, aliases,
+tags and duplicate keys are refused, and depth and size are limited. The type of a scalar follows from its key, so ``on`` and ``no`` are
+valid ids, and ``1e-5`` is a number.
 """
 
 from __future__ import annotations
@@ -47,15 +47,14 @@ _DUMPER: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 
 
 def load_network(source: Path | str) -> Definition:
-    """The canonical definition of a file (``Path``) or text (``str``). Raises the errors of :func:`load_analysed`."""
+    """Load the canonical definition of a model file (``Path``) or YAML text (``str``). Raises the errors of :func:`load_analysed`."""
     return load_analysed(source).definition
 
 
 def load_analysed(source: Path | str) -> Network:
-    """A file (a ``Path``) or text (a ``str``), analysed.
+    """Load and validate a model file (``Path``) or YAML text (``str``).
 
-    Raises :class:`~dcnr.errors.InvalidNetwork` with all problems, in the order of lines, and
-    :class:`~dcnr.errors.UsageError` if the file cannot be read.
+    Raises :class:`~dcnr.errors.InvalidNetwork` with all problems in line order, :class:`~dcnr.errors.UsageError` for an unreadable file.
     """
     file = source.name if isinstance(source, Path) else ""
     text = _text(source)
@@ -72,7 +71,7 @@ def load_analysed(source: Path | str) -> Network:
 
 
 def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
-    """The model of a text, and its problems."""
+    """Parse and validate YAML text. Returns the model, or ``None``, and all problems."""
     reading = _Reading(file)
     definition = reading.definition(text)
     if definition is None:
@@ -84,7 +83,7 @@ def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
 
 
 def dump_network(definition: Definition) -> str:
-    """Write a network file with this definition. Raises :class:`~dcnr.errors.InvalidNetwork`."""
+    """Returns the YAML text of a model file with this definition. Raises :class:`~dcnr.errors.InvalidNetwork`."""
     definition = analyse(definition).definition
     document: dict[str, Any] = {"name": definition.name, "precision": definition.precision}
     if definition.param_precision:
@@ -134,7 +133,7 @@ _Tree = _Text | _List | _Map
 
 @dataclass(slots=True, kw_only=True)
 class _Open:
-    """An open collection; ``key`` is the key of a mapping's next value."""
+    """A YAML list or mapping that is still being parsed; ``key`` is the key of a mapping's next value."""
 
     made: _List | _Map
     key: _Text | None = None
@@ -145,7 +144,7 @@ class _Fatal(Exception):
 
 
 class _Reading:
-    """One file: its tree, its definition, its problems."""
+    """Parses one model file into a definition, and collects its problems."""
 
     def __init__(self, file: str) -> None:
         self.file = file
@@ -304,7 +303,7 @@ class _Reading:
         return Node(id=VNodeId(vnode), type=kind, config=config, at=entry.at, places=places, **given)
 
     def _config(self, entry: _Map, where: str, kind: str) -> dict[str, str]:
-        """Config values as texts. The catalogue converts them to their types."""
+        """Returns a node's config values as strings. The catalogue converts them to their types."""
         found = entry.entries.get("config")
         if found is None or (isinstance(found, _Text) and found.null):
             return {}
@@ -397,7 +396,7 @@ class _Reading:
                 self._note(at, f"{where}: unknown key: found {key!r}, expected {nearest(key, known)}")
 
     def _where(self, entry: _Map, section: str, name_key: str, word: str) -> str:
-        """The name of an entry in messages. This also checks its keys."""
+        """Check an entry's keys, and return its name for messages."""
         name = entry.entries.get(name_key)
         where = f"{word} {name.text!r}" if isinstance(name, _Text) else word
         self._known(entry, where, ENTRY_KEYS[section])
@@ -548,7 +547,7 @@ def _dumped_node(node: Node) -> dict[str, Any]:
 
 
 def _dumped_input(entry: InputSpec) -> _Flow:
-    """Without a column if the definition was made without one: such an input may read another one than a named one may."""
+    """Returns an input's YAML entry, without a column that the author did not name: naming it would forbid the fallback to another."""
     written = _Flow(name=entry.name, node_id=entry.node_id, slot_id=entry.slot_id)
     if entry.column_given is not False:
         written["column"] = entry.column
