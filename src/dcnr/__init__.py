@@ -82,10 +82,10 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "Failed": (_EVENTS, "Failed"),
     "Finished": (_EVENTS, "Finished"),
 }
-"""Public name to its module and its name there (``None``: the module itself)."""
+"""Maps each public name to its module and its name there (``None``: the module itself)."""
 
 _BOUND = ("Graph", "templates", "load")
-"""Names that give a ``Graph``: its ``to_yaml`` and ``to_torch`` are adapters, bound by the composition root."""
+"""Public names that give a ``Graph``, whose ``to_yaml`` and ``to_torch`` must first be added by :mod:`dcnr.roles.graph`."""
 
 __all__ = sorted(_HOMES)
 

@@ -1,4 +1,4 @@
-"""The processes of DCNR, for programs that start them: a short way to what :mod:`dcnr.roles` defines."""
+"""The public entry points for programs that start an orchestrator or a PNode, re-exported from :mod:`dcnr.roles`."""
 
 from dcnr.compute.environment import measure_kernels as measure_kernels
 from dcnr.roles import graph as graph

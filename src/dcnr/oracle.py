@@ -1,7 +1,7 @@
-"""The reference: a model trained in one process, with exactly the arithmetic of the distributed run.
+"""The reference trainer: trains a model in one process, with exactly the arithmetic of the distributed run.
 
-Its results are equal (``==``) to those of any placement: it uses the same kernel groups, sums and optimizers per VNode.
-``session verify`` and the numerics tests depend on it.
+Its results are equal (``==``) to those of any placement: it uses the same kernel groups, sums and optimizers per VNode. ``session verify``
+and the numerics tests depend on it.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ class RowSource(Protocol):
     """Number of rows."""
 
     def take(self, column: str, rows: Sequence[int]) -> np.ndarray[Any, Any]:
-        """An array [len(rows), ...]. Raises :class:`InvalidData` for an unknown column."""
+        """Returns the given rows of a column as an array [len(rows), ...]. Raises :class:`InvalidData` for an unknown column."""
         ...
 
 
 class ArrayRows:
-    """Columns in memory, each [total, ...]."""
+    """A :class:`RowSource` of columns in memory, each an array [total, ...]."""
 
     def __init__(self, columns: Mapping[str, np.ndarray[Any, Any]]) -> None:
         """Raises :class:`InvalidData` if there are no columns, or if their lengths differ."""
@@ -67,10 +67,7 @@ class ArrayRows:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepResult:
-    """The result of a step. ``loss`` is the sum over costs of weight * cost.
-
-    ``grad_scale`` is 1 without clipping and with clipping by VNode.
-    """
+    """The result of a training step. ``loss`` is the weighted sum of all costs; ``grad_scale`` is 1 unless the global norm was clipped."""
 
     step: int
     loss: float
@@ -205,10 +202,10 @@ class Trainer:
         return tuple(cost.weight for cost in self.network.definition.costs)
 
     def _array_rows(self, columns: Mapping[str, np.ndarray[Any, Any]]) -> ArrayRows:
-        """Columns as a session reads them, by the names that the network asks for."""
+        """Chooses and converts columns as a session would, and returns them under the names that the model asks for."""
         taken = {name: column_array(name, values) for name, values in columns.items()}
         definition = self.network.definition
-        # What a stored network's file says about columns is unknown. Sessions of the first release then read the first one.
+        # The columns that a stored model's file names are unknown. Sessions of the first version then read the first one.
         unknown = [i.name for i in definition.inputs if i.column_given is None and i.column == i.name not in taken]
         found_columns = [
             Column(name=name, dtype=str(array.dtype), shape=array.shape[1:]) for name, array in taken.items()
@@ -260,13 +257,13 @@ class Trainer:
     def _backward(self, passed: ForwardPass, *, step: int, microbatch: int) -> None:
         weights = {vnode: state.gradients(step) for vnode, state in self._states.items()}
         self._whole.backward(passed, weights, microbatch=microbatch)
-        # One process has no idle time to keep them for.
+        # Compute deferred weight gradients now, because one process has no pipeline bubbles to fill.
         for gradients in weights.values():
             gradients.multiply()
 
 
 def network_of(model: Any) -> Network:
-    """The analysed network of a definition or a graph; an analysed network is returned as it is."""
+    """Returns the analyzed model of a definition or a graph; an analyzed one is returned as it is."""
     if isinstance(model, Network):
         return model
     definition = model if isinstance(model, Definition) else model.definition()

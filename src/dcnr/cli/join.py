@@ -1,4 +1,4 @@
-"""What a volunteer types: ``dcnr join``, ``dcnr pause`` and ``dcnr leave``."""
+"""The commands for volunteers: ``dcnr join``, ``dcnr pause`` and ``dcnr leave``."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 _KEPT_FILE = "join.json"
 """The file in the home of a PNode with the options of `dcnr join`."""
 _SEARCH_S = 3.0
-"""Answers on a local network take less than a second."""
+"""Time to search the local network for communities, which answer in less than a second."""
 _END_S = 30.0
-"""A PNode that hosts something may take 20 s to hand it over."""
+"""Time that ``dcnr leave`` waits for the PNode to exit, which may take 20 s to hand over its work."""
 
 HomeOption = Annotated[
     Path | None,
@@ -197,7 +197,7 @@ def join(
 
 
 def _page_address(text: str) -> str:
-    """Raises :class:`UsageError` for one that other machines reach, and :class:`Unavailable` if packages are missing."""
+    """Parses the dashboard's address. Raises :class:`UsageError` unless it is loopback, and :class:`Unavailable` if packages are missing."""
     if not is_local(address := parse_listen(text, "--http")):
         raise UsageError(f"--http {text}: whoever reaches this page commands the PNode, so it needs a loopback address")
     if not has_packages():
@@ -207,7 +207,7 @@ def _page_address(text: str) -> str:
 
 @contextmanager
 def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
-    """Raises :class:`~dcnr.errors.AddressInUse`."""
+    """Opens the socket of the volunteer's dashboard. Raises :class:`~dcnr.errors.AddressInUse`."""
     from dcnr.roles.volunteer import DashboardOptions
     from dcnr.roles.web import address_of, listening
 
@@ -267,7 +267,7 @@ def _typed(option: str, value: object) -> str:
 
 
 def _on_lan() -> Invite:
-    """Raises :class:`Unavailable` if there is no community on the local network, and :class:`UsageError` if there are several."""
+    """Finds the one community on the local network. Raises :class:`Unavailable` for none, and :class:`UsageError` for several."""
     import asyncio
 
     from dcnr.transport.lan import find

@@ -67,7 +67,7 @@ LogDirOption = Annotated[
 # --- of processes --------------------------------------------------------------------------------------------
 
 ORCHESTRATOR = "127.0.0.1:50050"
-"""Where an orchestrator listens if nothing else is said."""
+"""Default address of an orchestrator."""
 LeadOption = Annotated[
     str | None,
     typer.Option(

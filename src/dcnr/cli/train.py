@@ -32,7 +32,7 @@ from dcnr.session.recipe import Optimizer, Recipe, Schedule
 BUILT = {"--mode": ("exact",), "--exact": ("best", "portable"), "--replicas": ("1",)}
 """Supported values of options that are reserved for later versions. An option that is not given is always valid."""
 NAMED = {"--mode": ("exact", "eventual"), "--exact": ("strict", "best", "portable")}
-"""Values that are reserved for later versions."""
+"""All known values of these options, including those that are reserved for later versions."""
 
 
 def refuse_unbuilt(option: str, value: object) -> None:
@@ -45,8 +45,7 @@ def refuse_unbuilt(option: str, value: object) -> None:
 
 
 def refuse_idle(recipe: Recipe, steps: int | None, batches: int | None) -> None:
-    """Raises :class:`UsageError` for an option that has no effect because of another one. ``steps`` and ``batches``: as they were
-    given."""
+    """Raises :class:`UsageError` for an option that has no effect because of another one. ``steps``, ``batches``: ``None`` if not given."""
     recipe.check_delay()
     schedule = recipe.schedule
     if steps is not None and schedule.warmup > steps:

@@ -1,1 +1,1 @@
-"""The client library: create models, add data, train, follow, generate. It talks to an orchestrator and to nothing else."""
+"""The client library: register models, add data, train, follow sessions, and send inference requests."""

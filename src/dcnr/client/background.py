@@ -1,4 +1,4 @@
-"""Long work in a thread that neither an interrupted program nor a cancelled call has to wait for."""
+"""Runs long work in a daemon thread, so that neither an interrupted program nor a canceled call has to wait for it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from dcnr.errors import DCNRError
 T = TypeVar("T")
 
 ENDING_S = 1.5
-"""The end of the program waits at most this long until stopped work has deleted its temporary files."""
+"""Longest time that program exit waits for canceled work to delete its temporary files."""
 _ending: set[threading.Thread] = set()
-"""Threads whose work was stopped. Those that still compute are not among them."""
+"""Threads that have noticed their cancellation and are cleaning up."""
 
 
 class Stopped(DCNRError):
-    """Ends work whose caller no longer waits for it."""
+    """Raised in a worker thread to end work whose caller no longer waits for it."""
 
 
 async def in_background(work: Callable[[Progress], T], progress: Progress | None) -> T:

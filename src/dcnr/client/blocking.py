@@ -1,7 +1,6 @@
-"""``dcnr.Client``: the blocking twin of :class:`~dcnr.client.connect.AsyncClient`.
+"""``dcnr.Client``: the blocking wrapper of :class:`~dcnr.client.connect.AsyncClient`, with the same arguments and docstrings.
 
-It runs an event loop in a separate thread, so it also works in notebooks. Its methods are made of those of the asynchronous twin, so they
-have the same arguments and descriptions.
+It runs an event loop in a separate thread, so it also works in notebooks.
 """
 
 from __future__ import annotations
@@ -37,8 +36,8 @@ T = TypeVar("T")
 
 
 def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Any loop of a process hands the results of gRPC to the one that waits for them. That fails for a call that was cancelled when its
-    client was closed, and nobody needs the result."""
+    """The loop's exception handler. It ignores gRPC's failure to deliver the result of a call that was canceled when its client was closed,
+    which can surface in any loop of the process."""
     if not (isinstance(context.get("exception"), RuntimeError) and "PollerCompletionQueue" in context["message"]):
         loop.default_exception_handler(context)
 
@@ -60,8 +59,7 @@ class LoopThread:
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run ``work`` on the loop and wait for it; interrupting the waiting thread cancels it. Raises :class:`UsageError`
-        after the client was closed."""
+        """Run ``work`` on the loop and wait for it; interrupting the wait cancels it. Raises :class:`UsageError` if the client is closed."""
         try:
             self.check_process()
         except UsageError:
@@ -132,19 +130,19 @@ class LoopThread:
 
 
 class Blocking(Generic[A]):
-    """An object whose methods wait for those of its asynchronous twin."""
+    """Base class of the blocking wrappers, whose methods run those of an asynchronous object on a :class:`LoopThread`."""
 
     _twin: A
     _loop: LoopThread
 
     def __init_subclass__(cls) -> None:
         for name, method in vars(cls).items():
-            if hasattr(method, "__wrapped__"):  # Errors and help name this class, not that of the twin.
+            if hasattr(method, "__wrapped__"):  # Errors and help name this class, not the wrapped one.
                 method.__qualname__ = f"{cls.__qualname__}.{name}"
 
 
 def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Blocking[A], P], T]:
-    """The method of the blocking twin that waits for the result."""
+    """Wraps a coroutine method as a blocking method."""
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -156,7 +154,7 @@ def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callab
 def iterates(
     method: Callable[Concatenate[A, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Blocking[A], P], Generator[T]]:
-    """The method of the blocking twin that waits for each item."""
+    """Wraps an asynchronous generator method as a blocking generator."""
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
@@ -168,7 +166,7 @@ def iterates(
 def runs(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, AsyncRun]],
 ) -> Callable[Concatenate[Blocking[A], P], Run]:
-    """The method of the blocking twin that returns a :class:`Run`."""
+    """Wraps a coroutine method that returns an :class:`AsyncRun` as a blocking method that returns a :class:`Run`."""
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Run:
@@ -178,7 +176,7 @@ def runs(
 
 
 def _described(call: T, method: Callable[..., object]) -> T:
-    """``call`` with the signature that ``help`` shows: that of ``method``, but with a blocking result."""
+    """Gives ``call`` the signature of ``method`` with a blocking result type, for ``help``."""
     found = inspect.signature(method)
     shown = found.replace(return_annotation=str(found.return_annotation).replace("Async", ""))
     call.__signature__ = shown  # type: ignore[attr-defined]
@@ -208,7 +206,7 @@ class Run(Blocking[AsyncRun]):
         return self.events()
 
     def wait(self, progress: bool = True) -> SessionEvent:
-        """See :meth:`AsyncRun.wait`."""
+        """Wait until the session ends, with a progress bar, and return its last event. See :meth:`AsyncRun.wait`."""
         done = self.losses.complete_to
         # Show the bar from this thread, because a notebook assigns output to the cell that a thread runs.
         info = self.info()
@@ -311,7 +309,7 @@ class Client(Blocking[AsyncClient]):
     delete_release = waits(AsyncClient.delete_release)
 
     def weights(self, name: str) -> Weights:
-        """See :meth:`AsyncClient.weights`."""
+        """The weights of a release, a session or a model. See :meth:`AsyncClient.weights`."""
         return Weights(self._loop.run(self._twin.weights(name)), self._loop)
 
     add_data = waits(AsyncClient.add_data)

@@ -1,4 +1,4 @@
-"""``dcnr.AsyncClient``: the asynchronous client of a network. :mod:`dcnr.client.blocking` is its blocking twin."""
+"""``dcnr.AsyncClient``: the asynchronous client of a network. :mod:`dcnr.client.blocking` wraps it for blocking use."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from dcnr.client.forward import Outputs
 
 TOKENIZER = "bpe:4096"
-"""How text is tokenized by default."""
+"""The default tokenizer for new text: byte-level BPE with 4,096 tokens."""
 
 
 class AsyncClient(ReleaseRequests):
@@ -51,13 +51,12 @@ class AsyncClient(ReleaseRequests):
     async def create_network(self, model: Model, precision: str = "") -> NetworkId:
         """Register a model if it does not exist, and return its id. Raises :class:`InvalidNetwork`.
 
-        ``precision`` replaces the model's own, which makes it another model. It does not change ``param_precision`` or
-        the precision of single nodes.
+        ``precision`` replaces the model's own, which makes it another model. It changes neither ``param_precision`` nor single nodes.
         """
         return (await self._registered(model, precision))[0]
 
     async def _registered(self, model: Model, precision: str) -> tuple[NetworkId, Definition]:
-        """The id and the analysed definition, which knows what the model's own file or code says about columns."""
+        """Registers a model. Returns its id and its analyzed definition, which still knows which columns its file or code names."""
         definition: Definition
         match model:
             case Definition():
@@ -88,7 +87,7 @@ class AsyncClient(ReleaseRequests):
         return reply.network, definition
 
     def _read_file(self, path: Path) -> Definition | None:
-        """``None`` if there is no such file and the path may be the name of a model."""
+        """Loads a model file. Returns ``None`` if there is no such file and the path may be the name of a model."""
         return self._toolkit.load_network(path) if is_network_file(path) else None
 
     async def add_data(
@@ -203,7 +202,7 @@ class AsyncClient(ReleaseRequests):
     async def _with_epochs(
         self, recipe: Recipe, epochs: int, network: NetworkId, dataset: DatasetId, told: Callable[[str], None]
     ) -> Recipe:
-        """The recipe with the steps that read all training rows ``epochs`` times."""
+        """Returns the recipe with as many steps as ``epochs`` passes over the training examples take."""
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         analysed = analyse((await self.network(network))[1])
         rows = manifest.rows("train", context_of(analysed, manifest, recipe))
@@ -239,7 +238,7 @@ class AsyncClient(ReleaseRequests):
     async def create_session(
         self, network: NetworkId, dataset: DatasetId, recipe: Recipe, init_from: str = "", name: str = ""
     ) -> AsyncRun:
-        """``init_from``: see :meth:`train`."""
+        """Create a session of a registered model, a stored dataset and a recipe. ``init_from``: see :meth:`train`."""
         request = CreateSession(
             network=network,
             dataset=dataset,
@@ -257,9 +256,8 @@ class AsyncClient(ReleaseRequests):
     ) -> Outputs:
         """Compute every declared output of a model. Inputs and outputs map names to arrays [rows, ...].
 
-        ``model`` may also be a session or a release. The weights are those of the newest commit of that session, or of the model's
-        newest session that has one, or else the initial weights. Rows are sent in batches. Sequences may be shorter than
-        declared.
+        ``model`` may also be a session or a release. The weights are those of the newest checkpoint of that session, or of the model's
+        newest session that has one, or else the initial weights. Rows are sent in batches. Sequences may be shorter than declared.
 
         ``inputs`` may also be an npz, csv, tsv or parquet file. A table is read as the data of that session: its inputs read the same
         columns, and labels get the numbers that it has learned. ``columns`` chooses other columns, see :meth:`train`.
@@ -278,7 +276,7 @@ class AsyncClient(ReleaseRequests):
         return await forward.run(self, target, forward.check(definition, inputs, self.limits))
 
     async def _whose_weights(self, model: Model) -> tuple[str, Definition]:
-        """Find the session or model, and its definition; register the model if it does not exist."""
+        """Returns the id of the session, release or model that ``model`` means, and its definition. A new model is registered."""
         if isinstance(model, str) and not await asyncio.to_thread(Path(model).is_file):
             sessions = await self.sessions()
             found = named(model, sessions) or [

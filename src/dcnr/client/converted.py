@@ -17,8 +17,7 @@ from dcnr.session.dataset import Column, Manifest, Shard, Split, kept_name, shar
 
 
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:
-    """The copy with this ``name`` as it will be, but with the shards of the original. Class numbers that become real ones also
-    stay in a column of their own."""
+    """Returns the manifest of the converted copy, still with the original's shards. Class numbers that become floats are also kept."""
     labelled = {entry.column for entry in manifest.classes}
     real = [column for column in manifest.stored if column.name in labelled - _whole(needed, manifest)]
     kept = {column.name: kept_name(column.name, column.name) for column in real}
@@ -43,12 +42,12 @@ def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Mani
 
 
 def _whole(needed: Mapping[str, Column], manifest: Manifest) -> set[str]:
-    """The columns that have whole numbers in the copy."""
+    """Returns the names of the copy's integer columns."""
     return {column.name for column in manifest.stored if needed.get(column.name, column).dtype == "int64"}
 
 
 async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
-    """The copy, if an earlier session has needed it. Its name says of which dataset it was made."""
+    """Returns the id of the converted copy if an earlier session has made it. It is found by its name, which names the original."""
     try:
         dataset, found = await data.get_dataset(plan.name)
     except NotFound:
@@ -61,10 +60,9 @@ async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
 
 
 async def converted(data: DataCalls, manifest: Manifest, plan: Manifest, on_progress: Progress | None) -> DatasetId:
-    """Store the copy of ``manifest`` for which there is a ``plan``. Only columns with another dtype are transferred; all others
-    have the same shards.
+    """Stores the planned copy of a dataset and returns its id. Only columns with another dtype are transferred; the others share shards.
 
-    Raises :class:`~dcnr.errors.InvalidData` if a whole number would change.
+    Raises :class:`~dcnr.errors.InvalidData` if an integer would change.
     """
     given = {column.name: column for column in manifest.stored}
     changed = {

@@ -1,4 +1,4 @@
-"""What happens in a session, in words and figures for people."""
+"""Formats the events of a session as messages for people, and measures its throughput."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ from dcnr.session.notices import NOTICES, Level
 from dcnr.trust.verdict import FAILED
 
 FIRST_PHASE, LAST_PHASE = "detected", "regained"
-"""Of a recovery."""
+"""Names of the first and the last phase of a recovery."""
 SPEED_STEPS = 20
-"""The speed is a mean over this many steps,"""
+"""Number of recent steps over which throughput is averaged."""
 SPEED_SECONDS = 0.2
-"""and over at least this time: steps from before we followed arrive in a burst."""
+"""Shortest time over which throughput is averaged, because steps from before a client began to follow arrive in a burst."""
 _FIGURES = re.compile(r"(\d+%) of the predicted work at [^;]*")
 _LEVELS: dict[type, Level] = {
     **dict.fromkeys((RecoveryPhase, CheckpointCommitted), Level.DETAIL),
@@ -52,7 +52,7 @@ _LEVELS: dict[type, Level] = {
 
 
 def describe(event: SessionEvent, details: bool = False) -> str | None:
-    """One line for the terminal; ``None`` for events that only matter to programs. ``details``: with what a report of a problem needs."""
+    """Formats an event as a terminal line; ``None`` if it only matters to programs. ``details`` adds what a bug report needs."""
     match event:
         case Placed():
             hosts = sorted(set(event.vnodes.values()))
@@ -117,7 +117,7 @@ def describe(event: SessionEvent, details: bool = False) -> str | None:
 
 
 def explain(kind: str, data: str) -> tuple[Level, str]:
-    """How much an entry of the event log matters, and its sentence. ``data``: its JSON. The sentence is empty if the kind is unknown."""
+    """Returns the severity and the message of an entry of the event log, whose JSON is ``data``. An unknown kind has no message."""
     match event := parse(kind, data):
         case Other() if kind in NOTICES:
             failed = event.values.get("result") == FAILED
@@ -135,15 +135,14 @@ def explain(kind: str, data: str) -> tuple[Level, str]:
 
 
 def plain_reasons(why: str) -> str:
-    """The reasons of a placement without figures of the PNodes, which --verbose shows."""
+    """Returns the reasons for a placement without the PNodes' measurements, which only --verbose shows."""
     return _FIGURES.sub(r"its speed and memory fit \1 of the work", why)
 
 
 class EventFormatter:
-    """Turns events into lines. VNodes that move together, often dozens, become one line, and so do the phases of a recovery."""
+    """Formats events as terminal lines. VNodes that move together, often dozens, become one line, and so do the phases of a recovery."""
 
     def __init__(self, details: bool = False) -> None:
-        """``details``: see :func:`describe`."""
         self._details = details
         self._moved: list[VNodeMoved] = []
         self._recovery_ms = 0.0
@@ -169,17 +168,17 @@ class EventFormatter:
 
 
 class Meter:
-    """Step, losses and speed of a session, fed with its events."""
+    """Tracks the step, the losses and the throughput of a session from its events."""
 
     def __init__(self, steps: int, done: int = 0) -> None:
-        """``done``: the steps up to this one were done before. They arrive at once, and say nothing about the speed."""
+        """``done`` is the last step from before following began. The steps up to it arrive at once, and do not count for throughput."""
         self.steps = steps
         self._done = done
         self.step = 0
         self.loss: float | None = None
         self.validation: float | None = None
         self.unit = "tokens"
-        """What the speed counts: ``tokens`` or, if the model does not predict any, ``rows``."""
+        """Unit of the throughput: ``tokens`` or, if the model does not predict any, ``rows``."""
         self._recent: deque[tuple[float, int]] = deque(maxlen=SPEED_STEPS + 1)
 
     def take(self, event: SessionEvent) -> None:
@@ -205,13 +204,13 @@ class Meter:
 
     @property
     def remaining_s(self) -> float | None:
-        """Estimated from the recent steps; ``None`` if they arrived in a burst."""
+        """Remaining training time, estimated from the recent steps; ``None`` if they arrived in a burst."""
         if len(self._recent) < 2 or (seconds := self._recent[-1][0] - self._recent[0][0]) < SPEED_SECONDS:
             return None
         return (self.steps - self.step) * seconds / (len(self._recent) - 1)
 
     def figures(self) -> str:
-        """``loss 3.21  validation 3.30  1,234 tokens/s``, without unknown figures."""
+        """Formats the known measurements, as in ``loss 3.21  validation 3.30  1,234 tokens/s``."""
         parts = []
         if self.loss is not None:
             parts.append(f"loss {self.loss:.4f}")

@@ -1,4 +1,4 @@
-"""Finds or prepares the data of a session: what a model reads, in the dtypes and shapes that it needs."""
+"""Finds or prepares the dataset of a new session, with the columns, dtypes and shapes that its model needs."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from dcnr.session.recipe import Recipe
 logger = logging.getLogger(__name__)
 
 BYTE_TOKENS = 256
-"""Tokens of the smallest tokenizer that can be trained, one for each byte."""
+"""Vocabulary size of the smallest tokenizer that can be trained: one token for each byte."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataFitter:
-    """How :meth:`~dcnr.client.connect.AsyncClient.train` was asked to read its data."""
+    """Turns the ``data`` argument of ``train`` into a stored dataset that fits the model, and chooses its columns."""
 
     client: Requests
     written: Definition
@@ -43,7 +43,7 @@ class DataFitter:
     recipe: Recipe
     options: TrainOptions
     learned: Learned | None
-    """The session with the initial weights."""
+    """Tokenizer and class numbers of the initial weights, if these come from a session or a release."""
 
     async def added(self, toolkit: Toolkit, source: DataSource, definition: Definition) -> tuple[DatasetId, Choice]:
         """Prepare new data, which are uploaded only if they fit the model. ``definition``: as it is registered."""
@@ -93,7 +93,7 @@ class DataFitter:
         return await upload(self.client.data, prepared, options.on_progress), choice
 
     async def stored(self, source: str) -> tuple[DatasetId, Choice]:
-        """Find a dataset. If some of its columns need other dtypes or shapes, it is copied."""
+        """Find a stored dataset. If some of its columns need other dtypes or shapes, a converted copy is used."""
         options, columns, classes = self.options, self.options.columns or {}, as_names(self.options.classes)
         if options.tokenizer is not None:
             raise UsageError(f"tokenizer must be left out: dataset {source!r} already has one", argument="tokenizer")
@@ -114,7 +114,7 @@ class DataFitter:
         choice = self._checked(columns_for(self.written, manifest, wanted, convertible=copied), manifest)
         dtypes = {column.name: column.dtype for column in manifest.stored}
         needs = conversions(analyse(self.written), manifest.stored, choice.columns) if copied else {}
-        # Which targets are ignored is known of whole numbers only when they are added.
+        # Ignored targets are only counted when integer columns are added, so none may become one here.
         needs = {name: column for name, column in needs.items() if column.dtype in ("float32", "float64", dtypes[name])}
         if needs:
             # Only here, because numpy takes long to load.
@@ -154,7 +154,7 @@ async def prepare(toolkit: Toolkit, source: DataSource, reading: ReadOptions, on
 
 
 async def upload(data: DataCalls, prepared: Prepared, on_progress: Progress | None) -> DatasetId:
-    """Leave tables where they are, if the data service can read them there. Otherwise it gets the rows."""
+    """Stores a prepared dataset and returns its id. Remote tables stay in place if the data service can read them there."""
     if prepared.in_place is not None:
         try:
             return await _upload(data, prepared.in_place, on_progress)
@@ -168,7 +168,7 @@ async def upload(data: DataCalls, prepared: Prepared, on_progress: Progress | No
 
 
 async def _upload(service: DataCalls, prepared: Prepared, on_progress: Progress | None) -> DatasetId:
-    """Upload what the data service does not have yet. A repetition continues after an interruption."""
+    """Upload the objects that the data service does not have yet, then the manifest. A retry resumes an interrupted upload."""
     total = sum(Manifest.from_bytes(prepared.manifest).shard_sizes().values())
     done = 0
     for key in prepared.objects:

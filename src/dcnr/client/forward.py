@@ -26,7 +26,7 @@ Array = np.ndarray[Any, Any]
 
 
 class Outputs(dict[str, Array]):
-    """Output name to array [rows, ...]. Outputs in bfloat16, which numpy lacks, are float32.
+    """The result of a forward pass: output name to array [rows, ...]. Outputs in bfloat16, which numpy lacks, are float32.
 
     ``session`` and ``step`` say whose weights were used; step 0 = initial weights.
     """
@@ -37,15 +37,15 @@ class Outputs(dict[str, Array]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batches:
-    """Tensors that have been checked against a model."""
+    """The validated inputs of a forward pass, ready to be cut into batches."""
 
     tensors: Mapping[str, Array]
-    """By input name, [rows, ...], contiguous and little endian."""
+    """Input arrays [rows, ...] by name, contiguous and little endian."""
     outputs: Mapping[str, TensorSpec]
-    """Shapes without the rows, for sequences of the given length."""
+    """Dtype and shape of each output for one example, with sequences of the given length."""
     rows: int
     batch: int
-    """Largest number of rows in a batch."""
+    """Maximum batch size."""
 
     def cut(self, first: int, count: int) -> tuple[InlineTensor, ...]:
         parts = {name: tensor[first : first + count] for name, tensor in self.tensors.items()}
@@ -161,7 +161,7 @@ def _outputs(definition: Definition, tensors: Mapping[str, Array]) -> dict[str, 
 
 
 async def run(client: Requests, target: str, batches: Batches) -> Outputs:
-    """Send one batch after the other. If one needs more memory than there is, try smaller ones."""
+    """Runs a forward pass batch by batch and joins the outputs. The batch size is halved whenever memory does not suffice."""
     parts: dict[str, list[Array]] = {name: [] for name in batches.outputs}
     outputs = Outputs()
     outputs.step = -1

@@ -14,10 +14,9 @@ from dcnr.runtime.supervisor import Child, LocalNetwork
 class LocalClient:
     """Starts one orchestrator and ``pnodes`` PNodes, returns a :class:`Client`, and ends all of them with the block.
 
-    ``home``: the folder for all data; ``None`` = a temporary folder, which is removed at the end. ``portable``: the PNodes
-    compute like ``dcnr pnode --portable``. ``memory_bytes``: for the model on each PNode; ``None`` = together, they offer what is
-    available. ``progress``: show what is started in a notebook, or on standard error if that is a
-    terminal.
+    ``home``: the folder for all data; ``None`` = a temporary folder, which is removed at the end. ``portable``: the PNodes compute like
+    ``dcnr pnode --portable``. ``memory_bytes``: for the model on each PNode; ``None`` = together, they offer what is available.
+    ``progress``: show what is started in a notebook, or on standard error if that is a terminal.
     """
 
     def __init__(
@@ -44,8 +43,7 @@ class LocalClient:
         self._client: Client | None = None
 
     def start(self) -> Client:
-        """Start the network without a ``with`` block, for example in a notebook. :meth:`stop` ends it. If it runs already, the
-        same client is returned."""
+        """Start the network without a ``with`` block, as in a notebook, until :meth:`stop`. A second call returns the same client."""
         if self._client is not None:
             return self._client
         with progress_bar(self._progress) as self._update:

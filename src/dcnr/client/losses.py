@@ -10,14 +10,13 @@ if TYPE_CHECKING:
 
 
 SHOWN: Final = 6
-"""Number of steps in the representation of many losses."""
+"""Most steps that the ``repr`` of :class:`Losses` prints."""
 
 
 class Losses(dict[int, float]):
-    """Step to loss.
+    """The training loss by step. ``pandas.Series(losses)`` has the steps as its index.
 
-    ``numpy.asarray(losses)`` gives an array with the loss of step n at index n - 1 and NaN for missing steps, so matplotlib can
-    plot it. ``pandas.Series(losses)`` has the steps as its index.
+    ``numpy.asarray(losses)`` gives an array for matplotlib, with the loss of step n at index n - 1 and NaN for missing steps.
     """
 
     def __repr__(self) -> str:

@@ -15,7 +15,7 @@ from dcnr.session.record import Record
 
 
 async def learned(client: Requests, name: str) -> Learned:
-    """Find a session or a release by id, name or unique prefix of an id, and its data. Raises :class:`UnknownName`."""
+    """Fetches the tokenizer and class numbers of a session or release, by id, name or id prefix. Raises :class:`UnknownName`."""
     try:
         info = await client.find(name)
     except UnknownName:
@@ -50,7 +50,7 @@ async def _manifest(client: Requests, dataset: str) -> Manifest | None:
 
 
 async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions:
-    """``reading`` with the numbers of a session or release. Raises :class:`NotFound` if those of its classes were deleted."""
+    """Returns ``reading`` with the tokenizer and class numbers of a session or release. Raises :class:`NotFound` if they were deleted."""
     found = await learned(client, name)
     if found.manifest is None and not found.tokenizer:
         raise NotFound(
@@ -62,8 +62,7 @@ async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions
 async def numbered(
     client: Requests, found: Learned, reading: ReadOptions, columns: Wanted, *, tokenized: bool = False
 ) -> ReadOptions:
-    """``reading`` with the numbers of ``found``. ``columns``: see :meth:`~dcnr.session.numbering.Learned.labels`. ``tokenized``: the
-    user has chosen the tokenizer."""
+    """Returns ``reading`` with the class numbers of ``found`` and, unless the user has chosen one (``tokenized``), its tokenizer."""
     reading = replace(reading, labels=found.labels(columns))
     if tokenized or not found.tokenizer:
         return reading
@@ -72,7 +71,6 @@ async def numbered(
 
 
 def checked(found: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
-    """``choice`` with a remark about each column that cannot be compared with the data of ``found``. Raises
-    :class:`~dcnr.errors.InvalidData` if a number has another meaning."""
+    """Checks a dataset's token and class numbers (:func:`check_numbers`), and returns ``choice`` with the resulting warnings."""
     remarks = check_numbers(found, definition, choice.columns, manifest)
     return replace(choice, remarks=(*choice.remarks, *remarks))

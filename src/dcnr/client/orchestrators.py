@@ -1,4 +1,4 @@
-"""The orchestrators of a network, as a client uses them: if one does not answer, the next one is asked."""
+"""A client's connections to the orchestrators of a network, with failover to the next one if one does not answer."""
 
 from __future__ import annotations
 
@@ -18,15 +18,14 @@ Reply = TypeVar("Reply", bound=Message)
 
 
 class OrchestratorPool:
-    """``address``: of one orchestrator, or of several that share a store, separated by commas. Requests about a session go to
-    its owner."""
+    """Sends calls to one of the comma-separated orchestrators in ``address``, which share a store; those about a session to its owner."""
 
     def __init__(self, address: str, toolkit: Toolkit, limits: Limits) -> None:
         self._limits = limits
         self._toolkit = toolkit
         self._addresses = [a for part in address.split(",") if (a := part.strip())] or [address]
         self._connections: dict[str, tuple[Calls, DataCalls]] = {}
-        """All connections, also to addresses that are not in use: running calls may need them."""
+        """Open connections by address, including former ones, which running calls may still need."""
         self._silent: dict[str, float] = {}
         """Addresses of orchestrators that hang, with the loop's time until which they are not asked again."""
         self._asked_for_others = False
@@ -64,7 +63,7 @@ class OrchestratorPool:
             return reply
 
     async def _turn(self, message: Message, error: Unreachable | NotOwner, address: str, tried: set[str]) -> bool:
-        """Switch to another orchestrator than ``address``, to each once per call. False = none is left.
+        """Fails over from ``address`` to an orchestrator that this call has not tried. Returns ``False`` if none is left.
 
         Another call may have switched already, so the current orchestrator is not always the one that was asked.
         """
@@ -91,8 +90,7 @@ class OrchestratorPool:
             self._addresses = [*new, *(a for a in self._addresses if a not in new)]
 
     async def stream(self, message: Message, watched: bool = False) -> AsyncGenerator[Message]:
-        """Make a streaming call. A :class:`Refusal` raises its error. ``watched``: an orchestrator that is silent for half a
-        lease is pinged."""
+        """Make a streaming call. A :class:`Refusal` raises its error. ``watched``: ping an orchestrator that is silent for half a lease."""
         tried: set[str] = set()
         if watched and len(self._addresses) == 1 and not self._asked_for_others:
             await self._learn_others()
@@ -118,7 +116,7 @@ class OrchestratorPool:
                 return
 
     async def _learn_others(self) -> None:
-        """A stream may last for days, in which the only orchestrator that the user has named may end."""
+        """Adds the other orchestrators' addresses, because a stream may outlive the only one that the user has named."""
         with contextlib.suppress(DCNRError, TimeoutError):
             async with asyncio.timeout(self._limits.dial_timeout_s):
                 status = await self._calls.call(GetStatus())
@@ -127,8 +125,8 @@ class OrchestratorPool:
                 self._addresses += [address for address in status.others if address not in self._addresses]
 
     async def _watched(self, message: Message) -> AsyncGenerator[Message]:
-        """Raises :class:`Unreachable` one lease after the last sign of life, when another orchestrator takes the session
-        over. A process that hangs and a machine that sleeps do not close their connections."""
+        """Streams replies with keepalive pings, because a hung process or a sleeping machine does not close its connections. Raises
+        :class:`Unreachable` after one lease of silence, when another orchestrator takes the session over."""
         address, calls, patience_s = self.address, self._calls, self._limits.lease_s / 2
         replies = calls.stream(message)
         while True:
@@ -152,8 +150,8 @@ class OrchestratorPool:
             yield reply
 
     async def query(self, session: str) -> tuple[SessionInfo, ...]:
-        """The state of a session ('' = of all). If another orchestrator owns it, ask that one, because the log only has the
-        commits. If the owner does not answer, return what the log says."""
+        """Returns the state of a session ('' = of all) from its owner or, if that does not answer, from the log, which only has
+        checkpoints."""
         found = (await self.expect(SessionQuery(session=session), SessionList)).sessions
         elsewhere = {i.owner_addresses[0] for i in found if i.owner_addresses and self.address not in i.owner_addresses}
         told: dict[str, SessionInfo] = {}

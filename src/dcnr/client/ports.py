@@ -1,6 +1,6 @@
-"""What the client library needs from outside: a connection, data files, tokenizers, model files.
+"""The interfaces through which the client library does I/O: connections, data files, tokenizers and model files.
 
-The client only knows these interfaces; :mod:`dcnr.roles.client` passes the real implementations, tests pass others.
+:mod:`dcnr.roles.client` passes the real implementations, and tests pass fakes.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from dcnr.session.columns import Wanted
 from dcnr.session.dataset import Column
 
 DataSource = str | Path | Sequence[str | Path] | Mapping[str, Any]
-"""A path, a glob, a handle; several paths; or columns: name to array of shape [rows, ...]."""
+"""Training data as a user gives them: a path, a glob, a dataset handle, several paths, or arrays [rows, ...] by column name."""
 
 
 class HasDefinition(Protocol):
-    """A :class:`dcnr.Graph`."""
+    """An object that gives a model's definition, such as a :class:`dcnr.Graph`."""
 
     def definition(self) -> Definition: ...
 
@@ -71,23 +71,23 @@ class DataCalls(Protocol):
         ...
 
     def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
-        """Ask the PNode with these addresses. Raises :class:`~dcnr.errors.Unreachable` if it is silent or gone, and its refusal."""
+        """Streams a PNode's response to an inference request. Raises its refusal, or :class:`~dcnr.errors.Unreachable` if it is silent."""
         ...
 
     async def close(self) -> None: ...
 
 
 Progress = Callable[[str, int, int], None]
-"""Called with what is being done, the bytes that are done, and all bytes (0 = not known)."""
+"""Progress callback, which gets the current activity, the bytes that are done, and all bytes (0 = not known)."""
 Understood = Mapping[str, str]
-"""What was found in data, to be shown to the user: names and values, in order."""
+"""A summary of prepared data for the user: headings and values, in order."""
 REMARKS = ("read as", "new labels", "similar labels", "left out", "missing", "held out", "looks like")
-"""Names in :data:`Understood` of what a user may not expect."""
+"""The headings of :data:`Understood` that are shown as warnings, because a user may not expect them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
-    """How data are read: see the arguments of :meth:`dcnr.client.connect.AsyncClient.add_data`."""
+    """Options for reading and tokenizing new data: the arguments of :meth:`dcnr.client.connect.AsyncClient.add_data`."""
 
     tokenizer: str = "bpe:4096"
     name: str = ""
@@ -104,20 +104,19 @@ class ReadOptions:
     dask: str = ""
     copy: bool = False
     columns: Wanted = field(default_factory=dict)
-    """Columns that are made of others."""
+    """New columns that are combined from others, by name."""
     named: tuple[str, ...] = ()
-    """Columns that a model reads under their own names: they are kept even if they look like an index, and no range includes
-    them."""
+    """Columns that a model reads under their own names. They are kept even if they look like an index, and no range includes them."""
     tokenizer_data: bytes = b""
-    """The tokenizer itself, which ``tokenizer`` then only describes."""
+    """Content of an existing ``tokenizer.json`` to use; ``tokenizer`` then only describes it."""
     generation: Mapping[str, Any] = field(default_factory=dict)
-    """Of the release with that tokenizer. It names the token between documents."""
+    """Generation defaults of the release that ``tokenizer_data`` is from, which name the separator token between documents."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Labels that have numbers already, by column."""
+    """Class labels whose numbers are already fixed, by column."""
 
 
 ChooseColumns = Callable[[Sequence[str]], tuple[Mapping[str, Sequence[str]], Collection[str]]]
-"""Gets the names of a file's columns. Returns those of which each input is made, and those that no range includes."""
+"""Callback that gets a file's column names, and returns the columns of each input and those that no range may include."""
 
 
 class Prepared(Protocol):
@@ -139,8 +138,7 @@ class Prepared(Protocol):
 
     @property
     def with_columns(self) -> Callable[[Mapping[str, Column]], Prepared] | None:
-        """Of a table: makes the same dataset with other dtypes and shapes of some columns. Raises
-        :class:`~dcnr.errors.InvalidData` if a number would change."""
+        """For a table, a function that converts columns to other dtypes and shapes. It raises ``InvalidData`` if a number would change."""
         ...
 
     @property
@@ -150,7 +148,7 @@ class Prepared(Protocol):
 
 
 class Pretrained(Protocol):
-    """A model with weights from elsewhere."""
+    """A pretrained model from outside the network, of which a release can be made."""
 
     @property
     def definition(self) -> Definition: ...
@@ -160,7 +158,7 @@ class Pretrained(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """Of the files with the weights."""
+        """Total size of the weight files."""
         ...
 
     @property
@@ -181,7 +179,7 @@ class Pretrained(Protocol):
 
     @property
     def origin(self) -> Mapping[str, str | int]:
-        """See :attr:`dcnr.session.release.Release.origin`."""
+        """Provenance of the weights, as in :attr:`dcnr.session.release.Release.origin`."""
         ...
 
     @property
@@ -196,12 +194,12 @@ class Pretrained(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Toolkit:
-    """The implementations that a client needs."""
+    """The I/O implementations that a client is given: connections, data preparation, and loaders of tokenizers and model files."""
 
     open_calls: Callable[[str], Calls]
     open_data: Callable[[str], DataCalls]
     prepare: Callable[[DataSource, ReadOptions, Progress], Prepared]
-    """Prepares a dataset, which takes as long as its size demands."""
+    """Prepares a dataset for upload; it blocks for a time that grows with the data."""
     read_rows: Callable[[Path, Mapping[str, tuple[str, ...]], ChooseColumns], Mapping[str, Any]]
     """Reads a file for a forward pass: an array for each input. Gets the labels that have numbers, by column."""
     load_tokenizer: Callable[[bytes], Tokenizer]

@@ -1,4 +1,4 @@
-"""A progress bar for people who watch: in a notebook, or on a terminal. Nobody else sees anything."""
+"""Progress bars for notebooks and terminals. Elsewhere they show nothing."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ UPDATE_S = 0.1
 """Shortest time between two updates in a notebook: each is a message to the browser."""
 
 Update = Callable[[int, int, str], None]
-"""Called with what is done, all that there is to do, and a text."""
+"""Callback that updates a progress bar with the amount done, the total, and a text."""
 
 
 @contextmanager
@@ -47,8 +47,7 @@ def progress_bar(wanted: bool = True) -> Iterator[Update]:
 
 @contextmanager
 def session_bar(steps: int, step: int, wanted: bool = True, done: int = 0) -> Iterator[Callable[[SessionEvent], None]]:
-    """A bar for a session of ``steps`` steps, of which the first ``done`` are done, and the first ``step`` are known here. Yields the
-    function that takes its events."""
+    """Yields a function that feeds a session's events to a progress bar. ``done`` steps are finished, of which this client knows ``step``."""
     meter, teller = Meter(steps, done), EventFormatter()
     meter.step = step
     with progress_bar(wanted) as update:

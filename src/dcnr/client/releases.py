@@ -1,4 +1,4 @@
-"""What a client does with releases, and how it reads the weights of one or of a session."""
+"""The client's methods for releases, and for downloading the weights of a release or a session."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from dcnr.session.release import (
 
 
 class ReleaseRequests(Requests):
-    """See the module's docstring."""
+    """The client's methods that add, promote, roll back and delete releases, and download weights."""
 
     async def check_release(self, name: str) -> None:
         """Ask whether a new release can have this name, before anything is downloaded or read. Raises :class:`UsageError` if not."""
@@ -42,16 +42,15 @@ class ReleaseRequests(Requests):
     async def add_release(
         self, pretrained: Pretrained, name: str = "", on_progress: Progress | None = None
     ) -> ReleaseInfo:
-        """Upload a model with its weights. What the network has already is not sent again, so a repetition continues after an
-        interruption.
+        """Upload a model with its weights. Objects that the network already has are not sent again, so a retry resumes the upload.
 
-        ``name``: by default, that which the model has in the hub, or that of its definition. ``on_progress`` is called with what is
-        being done, the bytes that are done, and all bytes. Raises :class:`UsageError` if the name is taken.
+        ``name``: by default, that which the model has in the hub, or that of its definition. ``on_progress`` is called with what is being
+        done, the bytes that are done, and all bytes. Raises :class:`UsageError` if the name is taken.
         """
         definition = pretrained.definition
         name = name or str(pretrained.origin.get("hub", "")) or definition.name
         check_release_name(name)
-        if definition.name == name:  # Who gives a name must mean one thing.
+        if definition.name == name:  # A name must not mean both a release and a model.
             definition = replace(definition, name=f"{name}-model")
         network = analyse(definition)
         await self.expect(m.CreateNetwork(definition=canonical_json(network.definition)), m.NetworkCreated)
@@ -116,7 +115,7 @@ class ReleaseRequests(Requests):
         return await self._made(m.PromoteSession(session=session, step=step, release=name), "copying", on_progress)
 
     async def _promotable(self, source: str) -> str:
-        """The name of a release that exists. Raises :class:`UsageError` for a session, of which only a new one can be made."""
+        """Resolves ``source`` to the name of an existing release. Raises :class:`UsageError` for a session, whose release needs a new name."""
         try:
             return (await self.release(source)).release.name
         except UnknownName as error:
@@ -129,14 +128,14 @@ class ReleaseRequests(Requests):
         raise UsageError(f"name is missing: {source!r} is a session, so choose a name for its release", argument="name")
 
     async def _trained(self, name: str) -> m.SessionInfo:
-        """A session, or the newest one of a model that has a checkpoint."""
+        """Finds a session by name, or else the newest session with a checkpoint of the model of that name."""
         try:
             return await self.find(name)
         except UnknownName:
             return await self.newest_commit(name)
 
     async def _checkpoint(self, source: str) -> tuple[str, int]:
-        """Session and step of ``SESSION[@STEP]``."""
+        """Resolves ``SESSION[@STEP]`` to a session id and a step, by default that of the newest checkpoint."""
         session, step = checkpoint_named(source)
         info = await self._trained(session)
         if step is None and info.committed_step == 0:
@@ -154,8 +153,7 @@ class ReleaseRequests(Requests):
         raise ProtocolError(f"{type(request).__name__} ended without a release")
 
     async def roll_back(self, model: str, *, force: bool = False) -> ReleaseInfo | None:
-        """Return to the release that was the current one of ``model`` before, or else to the one from which the current one was
-        trained, and give it.
+        """Make the previous release of ``model``, or else the one from which the current one was trained, the current one, and return it.
 
         Raises :class:`Refused` if there is none; with ``force``, the model is left without a current release instead, and the result is
         ``None``. Raises :class:`UnknownName` if no release of the model is promoted.
@@ -177,14 +175,14 @@ class ReleaseRequests(Requests):
     async def delete_release(self, name: str) -> str:
         """Delete a release, with the weights that no other one has. Returns its id.
 
-        Raises :class:`Refused` if it is the current one of its model, answers questions, or a session that exists began with it.
+        Raises :class:`Refused` if it is the current one of its model, is being served, or a session that exists began with it.
         """
         id = (await self.release(name)).id
         return (await self.expect(m.DeleteRelease(release=id), m.ReleaseDeleted)).release
 
     async def weights(self, name: str) -> AsyncWeights:
-        """The weights of a release, of a session (``SESSION[@STEP]``, also of one that runs), or of a model: then those of its newest
-        session with a checkpoint."""
+        """The weights of a release, of a session (``SESSION[@STEP]``, even while it runs), or of a model's newest session with a
+        checkpoint."""
         session, step = checkpoint_named(name)
         found = await (self.trained(session) if step is None else self.find(session))
         if isinstance(found, ReleaseInfo):

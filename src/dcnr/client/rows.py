@@ -19,8 +19,7 @@ from dcnr.session.numbering import Learned
 
 
 async def served(client: Requests, target: str) -> Learned | None:
-    """The session or release whose weights the orchestrator uses for ``target``, the id of a session, of a release or of a model;
-    ``None`` if the model has none."""
+    """Finds the session or release whose weights are used for the id of a session, release or model; ``None`` if the model has none."""
     mine = [found for found in await client.sessions() if target in (found.session, found.network)]
     if not mine:
         release = await client.named_release(target)
@@ -32,7 +31,7 @@ async def served(client: Requests, target: str) -> Learned | None:
 def read(
     toolkit: Toolkit, path: Path, definition: Definition, session: Learned | None, wanted: Wanted
 ) -> Mapping[str, Any]:
-    """An array for each input that the outputs need. ``wanted``: the user's choices of columns, as in training.
+    """Reads a file into an array for each input that the outputs need. ``wanted``: the user's choices of columns, as in training.
 
     Raises :class:`UsageError` for a choice that means nothing, and :class:`InvalidData` if a column is missing or cannot be read.
     """

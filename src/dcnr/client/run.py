@@ -51,7 +51,7 @@ class AsyncRun:
         self.model_name = ""
         """The name under which the model was imported; '' = it was not imported."""
         self.standing = ""
-        """What this object last heard of the session, in words."""
+        """The last known status of the session, for ``repr``."""
 
     def __repr__(self) -> str:
         network = f" of model {self.model_name or self.network_name!r}" * bool(self.network_name)
@@ -69,15 +69,14 @@ class AsyncRun:
         return found[0]
 
     def heard(self, info: m.SessionInfo) -> None:
-        """Take name and state from ``info`` for the representation."""
+        """Update the model name and the status that ``repr`` shows."""
         self.model_name = info.model_name
         self.network_name, self.standing = info.network_name, f"{info.state}, step {info.step} of {info.steps}"
 
     async def wait(self, progress: bool = True) -> SessionEvent:
         """Wait until the session ends, and return its last event. Raises the same errors as :meth:`events`.
 
-        ``progress``: show a bar in a notebook, or on standard error if that is a terminal. If waiting is interrupted, the
-        session continues.
+        ``progress``: show a bar in a notebook, or on standard error if that is a terminal. An interrupted wait leaves the session running.
         """
         done = self.losses.complete_to
         info = await self.info()
@@ -98,11 +97,10 @@ class AsyncRun:
         return self.losses
 
     async def events(self, after_step: int = 0) -> AsyncGenerator[SessionEvent]:
-        """Yield events until the session ends: every ``StepDone`` after ``after_step`` and every ``Placed`` once, also across
-        lost connections.
+        """Yield events until the session ends: every ``StepDone`` after ``after_step`` and every ``Placed`` once, also across reconnects.
 
-        Ends after ``Finished``, ``Stopped`` or ``Suspended``. Raises :class:`SessionFailed` after ``Failed``, and
-        :class:`Unavailable` if the network does not answer for ``client_patience_s``.
+        Ends after ``Finished``, ``Stopped`` or ``Suspended``. Raises :class:`SessionFailed` after ``Failed``, and :class:`Unavailable` if
+        the network does not answer for ``client_patience_s``.
         """
         seen, placed = after_step, -1
         last: SessionEvent | None = None
@@ -159,12 +157,11 @@ class AsyncRun:
             pause_s = min(2 * pause_s, limits.redial_most_s)
 
     async def stop(self) -> str:
-        """End the session. It can be resumed from its newest commit. Returns its state."""
+        """End the session. It can be resumed from its newest checkpoint. Returns its state."""
         return await self._control("stop")
 
     async def suspend(self) -> str:
-        """Store the state after the next step, then end the session. It can be resumed from there. Returns its state when it
-        has ended."""
+        """Checkpoint the next step, then end the session, which can be resumed from there. Returns its state when it has ended."""
         state = await self._control("suspend")
         while state not in ENDED_STATES:
             # Repeat the request, because an orchestrator that has taken over meanwhile does not know it.
@@ -176,15 +173,14 @@ class AsyncRun:
         return state
 
     async def collect_garbage(self, delete: bool = False) -> tuple[str, ...]:
-        """List, and with ``delete`` remove, objects in the store that no commit uses. Abandoned checkpoints leave them."""
+        """List, and with ``delete`` remove, stored objects that no committed checkpoint uses. Abandoned checkpoints leave them."""
         return (await self._client.expect(m.CollectGarbage(session=self.id, delete=delete), m.Garbage)).keys
 
     async def resume(self, *, steps: int | None = None, lr: float | None = None) -> str:
-        """Continue from the newest commit. Returns the session's state.
+        """Continue from the newest checkpoint. Returns the session's state.
 
-        ``steps``: the new, larger total, also for a finished session. The optimizer's state and the learning rates of the
-        steps so far stay; the added ones have the rate ``lr``, or that with which the schedule ends. Raises
-        :class:`UsageError` if that is 0.
+        ``steps``: the new, larger total, also for a finished session. The optimizer's state and the learning rates of the steps so far
+        stay; the added ones have the rate ``lr``, or that with which the schedule ends. Raises :class:`UsageError` if that is 0.
         """
         if steps is None:
             if lr is not None:
@@ -195,10 +191,7 @@ class AsyncRun:
         return await self._control("extend", steps=steps, learning_rate=lr or 0.0)
 
     async def delete(self) -> None:
-        """Delete the session, which must have ended, with all its weights. Does nothing if it was deleted already.
-
-        Raises :class:`Refused` if it has not ended.
-        """
+        """Delete the session with all its weights, unless it was deleted already. Raises :class:`Refused` if it has not ended."""
         try:
             await self._control("delete")
         except UnknownName:  # Also if the answer to a first request was lost.
@@ -210,11 +203,10 @@ class AsyncRun:
         return self.standing
 
     async def validate(self, top_k: int = 0) -> Validation:
-        """Compute loss and accuracy of the newest commit on all held-out rows.
+        """Compute loss and accuracy of the newest checkpoint on all validation examples.
 
-        ``top_k``: the k of the top-k accuracy; 0 = as in the session's own evaluations. Raises :class:`UsageError` if the
-        model does not have as many classes, :class:`InvalidData` if no rows are held out, and :class:`Unavailable` if there
-        is no commit.
+        ``top_k``: the k of the top-k accuracy; 0 = as in the session's own evaluations. Raises :class:`UsageError` if the model does not
+        have as many classes, :class:`InvalidData` without validation examples, and :class:`Unavailable` without a checkpoint.
         """
         files = await self.files()
         definition = from_canonical_json(files.definition)
@@ -234,11 +226,11 @@ class AsyncRun:
         raise ProtocolError("a validation ended without its result")
 
     async def files(self) -> SessionFiles:
-        """Record, log and commits, with the tokens that are needed to read their objects."""
+        """The session's record, log and list of checkpoints, with the access tokens for their objects."""
         return await self._client.expect(m.ReadSession(session=self.id), SessionFiles)
 
     async def manifest(self, files: SessionFiles, step: int | None = None) -> CheckpointManifest:
-        """The manifest of the commit of ``step``; ``None`` = of the newest commit. Raises :class:`NotFound`."""
+        """The manifest of the checkpoint of ``step``; ``None`` = of the newest. Raises :class:`NotFound`."""
         commits = [c for c in files.commits if step is None or c.step == step]
         if not commits:
             what = "no commit yet" if step is None else f"no commit of step {step}"
@@ -263,7 +255,7 @@ class AsyncRun:
         return await self._client.data.get_dataset_object(key, files.token)
 
     async def weights(self, step: int | None = None) -> AsyncWeights:
-        """The weights of the commit of ``step``, VNode by VNode; ``None`` = of the newest commit. Raises :class:`NotFound`."""
+        """The weights of the checkpoint of ``step``, VNode by VNode; ``None`` = of the newest. Raises :class:`NotFound`."""
         files = await self.files()
         manifest = await self.manifest(files, step)
 
@@ -289,7 +281,7 @@ class AsyncRun:
         )
 
     async def state_dict(self, as_torch: bool = False) -> dict[str, Any]:
-        """Weights of the newest commit: ``<node id>.<name>``, as in the file, to a numpy array or, ``as_torch``, a tensor.
+        """Weights of the newest checkpoint: ``<node id>.<name>``, as in the file, to a numpy array or, ``as_torch``, a tensor.
 
         numpy has no bfloat16, so such weights are float32 arrays of the same values. Torch tensors keep their dtype.
         """
@@ -309,7 +301,7 @@ class AsyncRun:
     def generate(
         self, prompt: str, max_tokens: int = 64, temperature: float = 0.8, top_p: float = 1.0, seed: int = 0
     ) -> AsyncIterator[str]:
-        """Generate text with the session's newest commit, piece by piece."""
+        """Stream a completion from the session's newest checkpoint."""
         return self._client.generate(self.id, prompt, max_tokens, temperature, top_p, seed)
 
 

@@ -1,4 +1,4 @@
-"""The result of a validation, and its figures in words."""
+"""The result of evaluating a checkpoint on the validation split, and its formatting."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from dcnr.session.events import Evaluated
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Validation:
-    """``perplexity`` = exp(loss), ``None`` if the loss is not one mean cross entropy in nats.
+    """Loss and accuracy of a checkpoint on ``rows`` of the ``held_out`` validation examples. ``rows`` is less only if an orchestrator of an
+    older version left out an incomplete microbatch. ``perplexity`` = exp(loss), ``None`` unless the loss is one mean cross entropy in nats.
 
-    ``accuracy`` is the share of the valid targets that have the highest score, ``top_k_accuracy`` of those among the ``top_k``
-    highest. They are ``None`` if the model does not have them, or if an older version computed the result. ``held_out`` is the
-    number of all held-out rows. ``rows`` is less if an orchestrator of an older version left out an incomplete microbatch.
+    ``accuracy`` is the share of the valid targets that have the highest score, ``top_k_accuracy`` of those among the ``top_k`` highest.
+    They are ``None`` if the model does not have them, or if an older version computed the result.
     """
 
     session: SessionId
@@ -29,7 +29,7 @@ class Validation:
 
 
 def scores(found: Evaluated | Validation) -> dict[str, str]:
-    """The figures of an evaluation besides its loss, by name, formatted."""
+    """Formats the metrics of an evaluation besides its loss, by name."""
     told = {}
     if found.perplexity is not None:
         told["perplexity"] = f"{found.perplexity:,.2f}"
@@ -41,5 +41,5 @@ def scores(found: Evaluated | Validation) -> dict[str, str]:
 
 
 def evaluated_rows(found: Evaluated | Validation) -> str:
-    """How many of the held-out rows an evaluation used."""
+    """Formats how many of the validation examples an evaluation used."""
     return f"{found.rows} rows" if found.held_out is None else f"{found.rows} of {found.held_out} rows"

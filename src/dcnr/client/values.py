@@ -1,4 +1,4 @@
-"""Checks the whole numbers of new data before they are uploaded: a model has a limited number of tokens and classes."""
+"""Checks before the upload that the token ids and class numbers in new data are within the model's range."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def check_values(network: Network, columns: Pairs, manifest: Manifest, objects: 
 
 
 _Limit = tuple[str, str, str, int, int | None]
-"""What reads a column, ``tokens`` or ``classes``, the column, how many the model has, and the ignored value."""
+"""The range check for one column: its reader, ``tokens`` or ``classes``, the column, how many the model has, and the ignored value."""
 
 
 def _tokens(network: Network, definition: Definition) -> Iterator[_Limit]:

@@ -19,28 +19,27 @@ if TYPE_CHECKING:
     Array = np.ndarray[Any, Any]
 
 _DTYPES = {"F32": "float32", "F64": "float64", "BF16": "uint16", "F16": "float16", "I64": "int64"}
-"""Of arrays, by the names of dtypes in a state object."""
+"""Maps the dtype names of safetensors to those of numpy."""
 _WEIGHT = "param."
 
 
 @dataclass(slots=True, kw_only=True)
 class AsyncWeights:
-    """Those of a release or of a checkpoint, with what else is needed to use them elsewhere. Iterate it for one VNode after the other:
-    only the newest is in memory.
+    """The weights of a release or a checkpoint, with its tokenizer and generation defaults. Iterating loads one VNode at a time.
 
     Weights that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values.
     """
 
     name: str
-    """Of the release, or the id of the session."""
+    """Name of the release, or id of the session."""
     step: int
-    """Of the session; 0 for a release."""
+    """Step of the checkpoint; 0 for a release."""
     definition: Definition = field(repr=False)
     """The model as in its file."""
     load: Callable[[VNodeId], Awaitable[bytes]] = field(repr=False)
-    """Reads the object of a VNode of the model as it is trained."""
+    """Downloads the state object of a VNode of the rewritten model."""
     rewrites: Sequence[str] = field(repr=False)
-    """What made that of :attr:`definition`."""
+    """Names of the rewrites that turned :attr:`definition` into the model that was trained."""
     tokenizer: bytes = field(default=b"", repr=False)
     """A ``tokenizer.json``; empty = there is none."""
     chat_template: str = field(default="", repr=False)
@@ -49,7 +48,7 @@ class AsyncWeights:
     licence: str = ""
     _trained: Network = field(init=False, repr=False)
     _holders: dict[VNodeId, VNodeId] = field(init=False, repr=False)
-    """The VNode with the weights of each node of the file."""
+    """Maps each node of the model file to the VNode of the rewritten model that has its weights."""
     _newest: tuple[VNodeId, dict[VNodeId, dict[str, Array]]] = field(default=(VNodeId(""), {}), init=False, repr=False)
 
     def __repr__(self) -> str:
@@ -74,7 +73,7 @@ class AsyncWeights:
         return {name: widened(array) if array.itemsize == 2 else array for name, array in stored.items()}
 
     async def read_stored(self, vnode: VNodeId) -> dict[str, Array]:
-        """The same in the dtype in which they are stored. An array of dtype ``uint16`` has the bits of bfloat16 numbers."""
+        """The weights of one node in their stored dtype. An array of dtype ``uint16`` has the bits of bfloat16 numbers."""
         holder = self._holders[vnode]
         if self._newest[0] != holder:
             self._newest = holder, self._parts(holder, await self.load(holder))

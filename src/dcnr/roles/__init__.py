@@ -1,1 +1,1 @@
-"""The processes and the client: each role, connected with its adapters."""
+"""The composition root: each kind of process, and the client, wired to its I/O implementations."""

@@ -1,4 +1,4 @@
-"""Connects the client library with its adapters; defines ``dcnr.connect``, ``dcnr.local`` and others."""
+"""Wires the client library to gRPC, data files and tokenizers; defines ``dcnr.connect``, ``dcnr.local`` and others."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 class NumpyDataClient(DataClient):
-    """A client of the data service at one address, which returns rows as numpy arrays, and of the PNodes that answer questions."""
+    """A client of one data service, which returns rows as numpy arrays, and of the PNodes that serve inference requests."""
 
     def __init__(self, address: str, security: Security | None = None) -> None:
         self._arrays = CountedTable(NumpyBackend())
@@ -47,7 +47,7 @@ class NumpyDataClient(DataClient):
         self._routed = security or PlainChannels(LIMITS)
         self._tunnels: Tunnels | None = None
         self._member: NumpyDataClient | None = self if security else None
-        """For PNodes. Those of a community serve its members alone, although its orchestrator takes commands on its own machine from everybody."""
+        """The authenticated client for inference requests. A community's PNodes only serve members, even if its orchestrator is local."""
         self._becoming = asyncio.Lock()
         super().__init__(address, self._arrays, channels=self._routed)
 
@@ -71,7 +71,7 @@ class NumpyDataClient(DataClient):
         return NumpyDataClient(self._orchestrator, client_security(invite, client_key(), joined_home()))
 
     def _answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
-        if self._tunnels is None and any("/" in address for address in addresses):  # Only others reach it directly.
+        if self._tunnels is None and any("/" in address for address in addresses):  # The PNode is behind a relay.
             from dcnr.transport.grpc.tunnels import Tunnels
 
             self._tunnels = Tunnels(self._routed, LIMITS)
@@ -194,7 +194,7 @@ def _split_by_names(prepared: PreparedDataset, files: Files) -> PreparedDataset:
 
 @contextmanager
 def _tokenizer_file(prepared: PreparedDataset) -> Iterator[str]:
-    """The tokenizer of a dataset of text as a file."""
+    """Yields the path of a temporary file with the tokenizer of a text dataset."""
     reference = Manifest.from_bytes(prepared.manifest).tokenizer
     assert reference is not None
     with tempfile.TemporaryDirectory(prefix="dcnr-data-") as folder:
@@ -230,7 +230,7 @@ def _toolkit(data_from: Sequence[str]) -> Toolkit:
 
 
 def _place(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
-    """The orchestrators' addresses, and a toolkit that proves this person's key to those of a community."""
+    """Returns the orchestrators' addresses, and the toolkit, which in a community authenticates with the user's key."""
     from dcnr.roles.process import client_key, joined_home
 
     invite = parse_invite(address) if is_invite(address) else _joined(address, joined_home())
@@ -249,7 +249,7 @@ def _place(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
 
 
 def _joined(address: str, home: Path) -> Invite | None:
-    """The community of these addresses, if this machine has joined it: its members do not speak without encryption."""
+    """Returns an invite of the joined community if it has these addresses, because its orchestrators need encryption."""
     addresses = tuple(part.strip() for part in address.split(","))
     known = community_of(home)
     if known is None or not set(addresses) <= set(known.addresses):
@@ -267,7 +267,7 @@ def connect(address: str, *, data_from: Sequence[str] = ()) -> Client:
 
 
 def connect_async(address: str, *, data_from: Sequence[str] = ()) -> AsyncClient:
-    """``dcnr.AsyncClient``: the asynchronous twin of :func:`connect`; call it inside a running loop."""
+    """``dcnr.AsyncClient``: the asynchronous form of :func:`connect`; call it inside a running loop."""
     return AsyncClient(*_place(address, _toolkit(data_from)))
 
 

@@ -1,8 +1,7 @@
-"""The process that computes microbatches and updates of one session (:mod:`dcnr.pnode.data_parallel.tasks`) for its PNode.
+"""The worker process that computes the microbatches and updates of one data-parallel session (:mod:`dcnr.pnode.data_parallel.tasks`).
 
-``python -m dcnr.roles.contributing THREADS KERNELS HOME``, with ``best`` or ``portable`` kernels. It is a process of its own, because all who
-share the microbatches of a session must compute the same bits: whatever the threads of the PNode, here each microbatch has one. It ends when
-its standard input is closed.
+``python -m dcnr.roles.contributing THREADS KERNELS HOME``, with ``best`` or ``portable`` kernels. It is a separate process so that each
+microbatch has one thread, whatever the PNode's count: all contributors must compute the same bits. It ends when its stdin is closed.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from dcnr.session.recipe import PORTABLE
 
 
 class _TrackedCalls:
-    """Implements :class:`~dcnr.runtime.ports.MemberCalls`, and has the threads that wait for the member in ``waiting``."""
+    """Wraps the calls to a group machine, and records in ``waiting`` which threads are blocked in one."""
 
     def __init__(self, calls: MemberCalls, waiting: set[int]) -> None:
         self._calls, self._waiting = calls, waiting
@@ -43,7 +42,7 @@ class _TrackedCalls:
 
 
 class _TaskRunner:
-    """Takes tasks from ``file``: microbatches for several threads, all others for that of :meth:`run`."""
+    """Reads tasks from ``file`` and writes their results. Microbatches run on a thread pool, all other tasks on the thread of :meth:`run`."""
 
     def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, told: BinaryIO) -> None:
         self._executor, self._table, self._file, self._told = executor, table, file, told
@@ -54,14 +53,14 @@ class _TaskRunner:
         self._others: SimpleQueue[int] = SimpleQueue()
 
     def run(self, threads: int) -> None:
-        """Returns when the session is closed."""
+        """Runs tasks until the session is closed."""
         self._have_threads(threads)
         threading.Thread(target=self._listen, name="tasks", daemon=True).start()
         while not self._run_next(self._others):
             pass
 
     def keep_alive(self, waiting: set[int]) -> None:
-        """Tell the PNode's watchdog when threads wait for members of the group, which have watchdogs of their own. Never returns."""
+        """Sends keepalives to the PNode's watchdog while threads wait for group machines, which have their own watchdogs. Never returns."""
         while True:
             threading.Event().wait(LIMITS.worker_check_s)
             if waiting:
@@ -96,7 +95,7 @@ class _TaskRunner:
             self._run_next(self._microbatches)
 
     def _run_next(self, queue: SimpleQueue[int]) -> bool:
-        """Returns whether the session is closed."""
+        """Runs the next task of a queue and reports its result. Returns whether it has closed the session."""
         task = queue.get()
         what = self._waiting.pop(task, None)
         if what is None:
@@ -126,7 +125,7 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 
 
 def main() -> int:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, and that this process.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
     threads, kernels, home = sys.argv[1:]
     with os.fdopen(os.dup(1), "wb") as told:
         os.dup2(2, 1)  # What libraries print must not come between the results.

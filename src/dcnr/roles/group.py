@@ -1,8 +1,5 @@
-"""Groups: machines of one local network that contribute to sessions as one PNode, their leader. The others, its members, are no PNodes. Each
-holds a part of the model, and only speaks to the leader.
-
-Large packages are imported inside functions, so that importing this module loads neither torch nor gRPC.
-"""
+"""Groups: machines of one local network that contribute to data-parallel sessions as one PNode, their leader. The other group machines are
+no PNodes: each holds a partition of the model, and only speaks to the leader. Importing this module loads neither torch nor gRPC."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ if TYPE_CHECKING:
     from dcnr.transport.grpc.group import Leader
 
 SECRET = "group.secret"
-"""The file in the home of a leader. Without it, the next start has a new secret."""
+"""Name of the file with the group's secret in the leader's home. Without it, the next start makes a new secret."""
 
 
 async def lead(
@@ -37,7 +34,7 @@ async def lead(
     changed: Callable[[tuple[Member, ...]], None],
     tell: Callable[[str], None],
 ) -> Leader:
-    """Accept members at an address, and tell the volunteer how they join. Raises :class:`~dcnr.errors.AddressInUse`."""
+    """Accept group machines at an address, and tell the volunteer how they join. Raises :class:`~dcnr.errors.AddressInUse`."""
     from dcnr.model.memory import mb
     from dcnr.runtime.keys import open_secret
     from dcnr.transport.grpc.group import Leader, Secret
@@ -57,7 +54,7 @@ async def lead(
 
 
 def connect(home: Path, address: str) -> MemberCalls:
-    """For the computing process of the leader with this home."""
+    """Connects the worker process of the leader with this home to the group machine at ``address``."""
     from dcnr.runtime.keys import open_secret
     from dcnr.transport.grpc.group import PartClient, Secret
 
@@ -76,10 +73,11 @@ def run_member(
     tell: Callable[[str], None],
     restart_with: Sequence[str] = (),
 ) -> NoReturn:
-    """Lend this machine to the leader at an address, whenever that is there, until a signal ends the process. If a computation hangs, the
-    process starts again, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
+    """Runs a group machine: lends this machine to the leader whenever that is reachable, until a signal ends the process. If a computation
+    hangs, the process restarts, with the arguments ``restart_with`` of ``dcnr`` or else with its own command line.
 
-    Raises :class:`~dcnr.errors.Refused`, and :class:`~dcnr.errors.Unavailable` (home, memory)."""
+    Raises :class:`~dcnr.errors.Refused`, and :class:`~dcnr.errors.Unavailable` (home, memory).
+    """
     restart = Restart(restart_with)
     if low_priority:
         lower_priority()

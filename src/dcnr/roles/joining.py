@@ -1,4 +1,4 @@
-"""Connects the parts that a member of a community needs: its key, its charter, and encrypted connections."""
+"""Sets up community membership for clients, orchestrators and PNodes: keys, charters, admissions and encrypted connections."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ logger = logging.getLogger(__name__)
 
 _ADMISSION = "admission.json"
 _FIRST_ANSWER_S = 3 * LIMITS.dial_timeout_s
-"""How long a start waits for an answer to the request to join."""
+"""Deadline for the first request to join, when a PNode starts."""
 
 
 def open_community(community: str, envelopes: Sequence[bytes] = ()) -> Community:
-    """Raises :class:`ProtocolError` or :class:`~dcnr.errors.Refused` for charters of another community."""
+    """Verifies the signed charters of a community. Raises :class:`ProtocolError` or :class:`~dcnr.errors.Refused` for another's."""
     charters = Charters(community, open_envelope)
     if envelopes:
         charters.offer(envelopes)
@@ -51,9 +51,8 @@ def open_community(community: str, envelopes: Sequence[bytes] = ()) -> Community
 
 
 def client_security(invite: Invite, key: Path, joined: Path) -> Security:
-    """For commands. ``key``: the file of this person's key, which is made at the first use. The newest charter is kept beside it, so
-    that nobody can show this person an older one. ``joined``: the home of the PNode by which this machine may have joined the
-    community."""
+    """Returns a client's credentials. ``key``: the user's key file, which is made at the first use; the newest charter is kept beside it to
+    prevent a rollback. ``joined``: the home of the PNode by which this machine may have joined the community."""
     try:
         key.parent.mkdir(parents=True, exist_ok=True)
         signer = open_key(key)
@@ -77,7 +76,7 @@ def client_security(invite: Invite, key: Path, joined: Path) -> Security:
 
 
 def _machine(home: Path, person: Security) -> Security | None:
-    """The PNode of this machine, if it is a member of the community, and the charter that it knows does not name the person."""
+    """Returns the credentials of this machine's PNode, if it is a member and its charter does not name the user."""
     known = community_of(home)
     if known is None or known.community != person.community.id or not (home / _ADMISSION).exists():
         return None
@@ -128,9 +127,7 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
                 await store.create(charter_key(number), envelope)
         community = _community_of(await _read(store))
     _check_named(community, folder)
-    for decision in await _read(
-        store, decision_key
-    ):  # Whoever was excluded gets no connection from the first moment on.
+    for decision in await _read(store, decision_key):  # Excluded peers must get no connection from the start.
         community.decide(decision)
     return community
 
@@ -199,7 +196,7 @@ class Membership:
         http_proxy: str = "",
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        """``environment``: says to whom to connect without the proxy. Raises :class:`UsageError` if the home belongs to another community."""
+        """``environment`` names the hosts that bypass the proxy. Raises :class:`UsageError` if the home belongs to another community."""
         known = remembered(folder)
         if known is not None and known.community != invite.community:
             raise UsageError(
@@ -224,8 +221,7 @@ class Membership:
             self.security.admission = (_parse(saved),)
 
     async def join(self, address: str) -> None:
-        """Ask the orchestrator at an address for an admission, if there is none by an orchestrator of the charter. Raises its
-        refusal."""
+        """Ask an orchestrator for an admission, unless this PNode has one from an orchestrator of the charter. Raises its refusal."""
         async with self._joining:  # Several addresses of the invite are tried at the same time.
             if any(signed.key.hex() in self.community.orchestrators for signed in self.security.admission):
                 return
@@ -275,13 +271,13 @@ def leave(home: Path) -> None:
 
 
 def presence(security: Security, folder: HomeFolder) -> Presence:
-    """How a process with a server takes part in the gossip of its community."""
+    """Returns the signed record, the key and the remembered peers with which a process takes part in its community's gossip."""
     assert security.record is not None
     return Presence(record=security.record, signer=folder.key, remembered=folder.load(REMEMBERED))
 
 
 def record_of(security: Security, descriptor: Descriptor) -> Signed:
-    """How others recognise this process."""
+    """Returns the signed peer record by which others authenticate this process."""
     assert security.certificate is not None
     record = PeerRecord(
         peer=descriptor.peer,

@@ -1,4 +1,4 @@
-"""The home of an orchestrator remembers a store that has a mirror or was one, so that an empty store does not take its place unnoticed."""
+"""Remembers in an orchestrator's home a store that has a mirror or was one, so that an empty store does not replace it unnoticed."""
 
 from __future__ import annotations
 

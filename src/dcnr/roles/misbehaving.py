@@ -1,4 +1,4 @@
-"""Connects the parts by which a PNode of a test network gives wrong results on purpose."""
+"""Fault injection for a PNode of a test network, which gives wrong results on purpose."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from dcnr.transport.grpc.credentials import Security
 logger = logging.getLogger(__name__)
 
 _LOOK_S = 1.0
-"""How often a PNode looks whether it may still misbehave."""
+"""Interval at which a PNode checks that the charter still allows it to misbehave."""
 _LOOKS = 20
-"""After so many of them, it asks whether others are idle."""
+"""Number of charter checks between two queries of whether other PNodes are idle."""
 
 
 class Liar:
-    """Misbehaves in each of ``kinds``. ``executor`` takes the place of the honest one."""
+    """Injects the faults in ``kinds`` into a PNode. ``executor`` takes the place of the honest executor."""
 
     def __init__(self, kinds: Sequence[str], honest: Executor, table: TensorTable, security: Security) -> None:
         self.executor = honest
@@ -43,7 +43,7 @@ class Liar:
         logger.warning("on purpose, this PNode %s", "; it ".join(TEXTS[kind] for kind in kinds))
 
     def task(self, task: Any) -> Any:
-        """What the process for complete models gets in place of a task. There, every lie about a gradient makes it some 5 % too large."""
+        """Returns the task to pass to the data-parallel worker. There, every gradient fault makes the gradient some 5 % too large."""
         if not isinstance(task, Microbatch):
             return task
         if not any(wrong_gradient(one.kind, task.step, task.microbatch) for one in self._misbehaviours):
@@ -51,7 +51,7 @@ class Liar:
         return replace(task, valid_targets=tuple(max(int(count / 1.05), 1) for count in task.valid_targets))
 
     def transfer(self, honest: ObjectTransfer) -> ObjectTransfer:
-        """What takes the place of the honest transfer of rows and states."""
+        """Returns the transfer of examples and states to use, which mislabels uploads if that fault is chosen."""
         return Mislabelling(honest) if any(one.kind == MISLABELLED for one in self._misbehaviours) else honest
 
     def check(self) -> None:
@@ -64,8 +64,10 @@ class Liar:
             )
 
     async def watch(self, orchestrators: Callable[[], Sequence[str]]) -> None:
-        """Check every version of the charter, and for those who are careful, whether others could audit. ``orchestrators``: addresses
-        of linked ones. Ends by raising :class:`Refused`."""
+        """Keeps checking the charter and, for timed faults, whether others are free to audit. Ends by raising :class:`Refused`.
+
+        ``orchestrators`` returns the addresses of the linked ones.
+        """
         looks = 0
         while True:
             self.check()

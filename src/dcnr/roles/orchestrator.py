@@ -93,7 +93,7 @@ def run_orchestrator(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Founding:
-    """How an orchestrator serves a community: see :func:`run_orchestrator`."""
+    """The options of an orchestrator that serves a community: the charters that found it, and the address for local commands."""
 
     charters: Sequence[bytes]
     commands: str
@@ -259,7 +259,7 @@ class _WithMirror:
 
 @contextlib.asynccontextmanager
 async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
-    """Copy to the mirror meanwhile. Before the process ends, the mirror gets a moment for the rest."""
+    """Replicates the store to the mirror during the block, and gives it a moment to catch up at the end."""
     if mirror is None:
         yield
         return
@@ -274,7 +274,7 @@ async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
 
 
 async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:
-    """The addresses of an orchestrator, with that of the router, which passes connections on to it."""
+    """Maps the orchestrator's port at the router, and returns its addresses with the router's public one added."""
     from dcnr.membership.reachability import is_private, join_address
 
     addresses = hub.descriptor.addresses
@@ -296,7 +296,7 @@ async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:
 
 
 def _on_lan(security: Security | None, hub: LinkHub) -> contextlib.AbstractAsyncContextManager[None]:
-    """Let machines on the local network find the community."""
+    """Returns a context that announces the community on the local network."""
     if security is None or is_loopback(host_of(hub.listen)):
         return contextlib.nullcontext()
     # Whoever finds a closed community needs an invite anyway, so its orchestrator does not ask for the library.

@@ -1,4 +1,4 @@
-"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: models in the format of ``transformers``, as releases need and give them."""
+"""``dcnr.pretrained`` and ``dcnr.save_pretrained``: import and export of models in the format of ``transformers``."""
 
 from __future__ import annotations
 

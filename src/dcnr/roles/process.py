@@ -1,4 +1,4 @@
-"""What the processes of all roles do: their home, addresses, signals, and their end with the process that started them."""
+"""Start-up and shutdown code that all processes share: home folder, listening, signals, restarts, and exit with the parent."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def state_folder() -> Path:
 
 
 def client_key() -> Path:
-    """The file of this person's key."""
+    """Returns the path of the user's private key."""
     return state_folder() / "client" / "key"
 
 
@@ -58,8 +58,7 @@ def joined_home() -> Path:
 
 
 def open_sources(data_from: Sequence[str], only: bool = False, limits: Limits = LIMITS) -> Sources:
-    """Opens URIs with the S3 server and keys of this process's environment. ``data_from``: hosts that may be private;
-    ``only``: no other ones are allowed."""
+    """Returns a reader of URIs with this process's S3 settings. ``data_from``: hosts that may be private; ``only``: allow no others."""
     from dcnr.data.remote.addresses import Permission
     from dcnr.data.remote.files import Sources
 
@@ -89,7 +88,7 @@ class Restart:
         self._variables, self._started_at = dict(os.environ), time.monotonic()
         inherited = os.environ.get(_HANG_FACTOR, "")
         self.factor = int(inherited) if inherited.isdecimal() else 1
-        """On the timeouts for hangs. It doubles with each restart that soon follows another, so a slow machine is not restarted for ever."""
+        """Factor on the hang timeouts. It doubles with each restart that soon follows another, so a slow machine does not restart forever."""
 
     def __call__(self) -> NoReturn:
         proven = time.monotonic() - self._started_at > LIMITS.worker_proven_s * self.factor

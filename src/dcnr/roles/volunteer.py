@@ -1,4 +1,4 @@
-"""What a PNode tells its volunteer, in the terminal and on a page, and what the volunteer can change there."""
+"""A PNode's status for its volunteer, in the terminal and in a dashboard, where the volunteer can also pause it and change its limits."""
 
 from __future__ import annotations
 
@@ -23,15 +23,14 @@ if TYPE_CHECKING:
     from dcnr.transport.grpc.credentials import Security
 
 _NARRATE_S = 2.0
-"""How often a PNode looks whether it does something else."""
+"""Interval at which a PNode checks whether its status line has changed."""
 _ASK_S = 20.0
-"""How often an idle PNode asks an orchestrator what the community does, and one with an open page for its credit. There may be thousands."""
+"""Interval at which an idle PNode polls an orchestrator's status, and an open dashboard its credit. There may be thousands of PNodes."""
 _MEMORY_LEAST = 1 << 20
 
 
 class Narrator:
-    """Tells what the PNode does, and if it does nothing, why. ``tell_member`` gets the address of each member of its group, and why that is
-    idle."""
+    """Reports what the PNode does, or why it is idle. ``tell_member`` gets the address of each group machine, and why that is idle."""
 
     def __init__(
         self,
@@ -43,16 +42,16 @@ class Narrator:
         self.machine, self.security, self._tell, self._tell_member = machine, security, tell, tell_member
         self.doing = self._lasting = "starting"
         self.since_unix_s = time.time()
-        """When the status without short work has last changed."""
+        """Unix time of the last change of status, not counting short tasks."""
         self._before: Activity | None = None
         self._status: m.Status | None = None
         self._reason, self._asked_at = "", 0.0
-        """Why there is no status, and when the orchestrator was last asked for it."""
+        """The error of the last status request to the orchestrator, and the monotonic time of that request."""
         self._operator: str | None = None
         self._mentioned: set[str] = set()
 
     async def ask(self, message: m.Message) -> Any:
-        """The answer of an orchestrator. Raises :class:`DCNRError`."""
+        """Sends a request to a linked orchestrator and returns its reply. Raises :class:`DCNRError`."""
         from dcnr.transport.grpc.client import OrchestratorClient
 
         if not (addresses := self.machine.activity().orchestrators):
@@ -66,7 +65,7 @@ class Narrator:
             await asyncio.sleep(_NARRATE_S)
 
     async def update(self) -> None:
-        """Tell what has changed. Short work does not change the status, and is mentioned once."""
+        """Reports changes of the PNode's status. Short tasks do not change the status, and are mentioned once."""
         current, now = self.machine.activity(), time.monotonic()
         activity, before = current.lasting(), self._before
         self._before = activity
@@ -97,16 +96,16 @@ class Narrator:
 
 @dataclass(slots=True, kw_only=True)
 class DashboardOptions:
-    """``restart`` starts the process again, with so much memory and so many threads. It does not return."""
+    """The socket of a volunteer's dashboard, and a function that restarts the process with new memory and threads, and does not return."""
 
     listener: socket.socket
     restart: Callable[[int, int], None]
     wanted: tuple[int, int] | None = None
-    """What the volunteer has chosen for it."""
+    """The memory in bytes and the threads that the volunteer has chosen in the dashboard, for the restart."""
 
 
 class VolunteerDashboard:
-    """Implements :class:`dcnr.gateway.volunteer.Machine`. ``paused``: the file that pauses the PNode. ``end`` lets it hand over and end."""
+    """The backend of a volunteer's dashboard. ``paused``: the file that pauses the PNode. ``end`` starts a graceful shutdown."""
 
     def __init__(
         self,
@@ -123,7 +122,7 @@ class VolunteerDashboard:
         self._ended = False
 
     async def serve(self) -> None:
-        """Until it is cancelled."""
+        """Serves the dashboard until the task is canceled."""
         from dcnr.gateway.volunteer import application
         from dcnr.roles.web import server_of
 
@@ -177,7 +176,7 @@ class VolunteerDashboard:
         }
 
     def _measured(self) -> dict[str, Any]:
-        """Of this process, and of those that compute for it."""
+        """Measures the processor time and the memory of this process and its worker processes."""
         import psutil
 
         processor_s, resident_bytes, own = 0.0, 0, psutil.Process()
@@ -199,7 +198,7 @@ class VolunteerDashboard:
             raise Unavailable(f"{self._paused} cannot be changed: {error.strerror}") from error
 
     def offer(self, memory_bytes: int, threads: int) -> None:
-        """Threads are part of the numeric class, and placements count on the memory, so the PNode starts again."""
+        """Changes the offered memory and threads by a restart, because threads are part of the numeric class and placements rely on memory."""
         import psutil
 
         total_bytes, cores = psutil.virtual_memory().total, max(os.cpu_count() or 1, self._offered.threads)

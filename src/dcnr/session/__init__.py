@@ -1,1 +1,1 @@
-"""The language of a session: recipe, record, log, manifests, datasets and events."""
+"""The data model of a training session: recipe, record, log, checkpoint and dataset manifests, releases and events."""

@@ -1,4 +1,4 @@
-"""Manifests, which describe the content of a commit."""
+"""Checkpoint manifests, which list the state objects of a committed checkpoint."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.model.graph import json_bytes
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredState:
-    """A VNode's state object; ``version`` = number of updates of its weights."""
+    """Reference to the stored weights and optimizer state of one VNode. ``version`` is the number of updates of its weights."""
 
     sha256: Sha256
     size_bytes: int
@@ -25,9 +25,9 @@ class StoredState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckpointManifest:
-    """The state after ``step``: one object per VNode with parameters, losses since ``previous`` and that manifest.
+    """The checkpoint of ``step``: one state object per VNode with parameters, and the hash of the ``previous`` manifest.
 
-    ``scales``: clipping factors since ``previous``, of steps that were clipped.
+    ``losses`` and ``scales`` (clipping factors, of clipped steps only) cover the steps since the previous manifest.
     """
 
     step: int
@@ -90,8 +90,7 @@ class CheckpointManifest:
 
 
 def checkpoint_named(text: str) -> tuple[str, int | None]:
-    """The session and the step of ``SESSION[@STEP]``; without a step, ``None`` stands for the newest. No other name has an '@'. Raises
-    :class:`UsageError`."""
+    """Parses ``SESSION[@STEP]``; a step of ``None`` means the newest. No other name has an '@'. Raises :class:`UsageError`."""
     name, at, step = text.partition("@")
     if at and not (step.isascii() and step.isdecimal()):
         raise UsageError(f"found {text!r}, expected SESSION or SESSION@STEP, such as 4f2a90c1@200")

@@ -1,7 +1,7 @@
-"""Which column of a dataset each input and each cost of a network reads.
+"""Maps each input and each loss target of a model to a column of a dataset.
 
-The client decides it before it creates a session (:func:`choose`), and the recipe in the session's record keeps every choice
-that differs from the names in the network file. Everything that computes the session applies it with :func:`reading`.
+The client chooses before it creates a session (:func:`choose`), and the recipe keeps every choice that differs from the names in the model
+file. Everything that computes the session applies the choices with :func:`reading`.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from dcnr.model.types import nearest
 from dcnr.session.dataset import Column, listed
 
 Pairs = tuple[tuple[str, str], ...]
-"""The name of an input or the target of a cost, and the dataset's column that it reads; sorted."""
+"""Sorted pairs of an input name or cost target and the dataset column that it reads."""
 RANGE = ".."
-"""Between the names of the first and the last of several columns."""
+"""Separator in a range of columns, as in ``a..d``."""
 Wanted = Mapping[str, str | Sequence[str]]
 """A user's choices, by input or target: the name of a column, or several that become one, as ``"a..d"`` and ``["a", "b"]``."""
 _NO_FEATURES = ("id", "index", "label", "class", "target", "y")
@@ -32,13 +32,13 @@ _NO_FEATURES = ("id", "index", "label", "class", "target", "y")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choice:
     columns: Pairs
-    """For ``Recipe.columns``."""
+    """The chosen columns that differ from the model file, as ``Recipe.columns`` keeps them."""
     remarks: tuple[str, ...]
-    """A text for users about each column that was chosen although neither the file nor the user names it."""
+    """A warning for each column that was chosen although neither the model file nor the user names it."""
 
 
 def spelled(name: str, names: Collection[str]) -> str:
-    """The one of ``names`` that a user means by the name of a column or field; ``name`` itself if none or several can be meant.
+    """Returns the one of ``names`` that a user means by a column or field name, or ``name`` itself if none or several match.
 
     An exact match wins. Otherwise, Unicode normalization, letter case, the kind of spaces and invisible characters may differ.
     """
@@ -57,12 +57,12 @@ def _folded(name: str) -> str:
 
 
 def reading(network: Network, columns: Pairs) -> Network:
-    """``network`` with the columns that its inputs and costs read by ``columns``. Its id stays."""
+    """Returns the model with its inputs and costs reading the given columns. Its id stays."""
     return replace(network, definition=applied(network.definition, columns)) if columns else network
 
 
 def applied(definition: Definition, columns: Pairs) -> Definition:
-    """Like :func:`reading`, for a definition."""
+    """Returns the definition with its inputs and costs reading the given columns."""
     if not columns:
         return definition
     found = dict(columns)
@@ -74,39 +74,39 @@ def applied(definition: Definition, columns: Pairs) -> Definition:
 
 
 def described(source: str, columns: Sequence[Column]) -> str:
-    """The columns for a message; ``source`` names the data."""
+    """Lists the columns with dtypes and shapes for an error message; ``source`` names the data."""
     return f"{source} has {listed(f'{c.name} {c.dtype} {list(c.shape)}' for c in columns)}"
 
 
 def made_of_several(wanted: Wanted) -> Wanted:
-    """The choices that make one column of several."""
+    """Returns those of the user's choices that combine several columns into one."""
     return {name: given for name, given in wanted.items() if not isinstance(given, str) or RANGE in given}
 
 
 def missing(
     what: str, name: str, column: str, dtype: str, shape: Sequence[int], has: str, data: AvailableColumns
 ) -> str:
-    """``name``: what ``--column`` calls this input or cost. ``has``: from :func:`described`, for the columns of ``data``."""
+    """Returns the error message for a missing column. ``name``: the input or target, as in ``--column``. ``has``: from :func:`described`."""
     remedy = data.remedy(name, column, dtype, shape)
     return f"{what}: column {column!r} is missing, expected {dtype} {list(shape)}; {has}. {remedy}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AvailableColumns:
-    """Where a column is missing. Decides what users can do."""
+    """The columns that the user's data offer, from which a remedy for a missing column is suggested."""
 
     columns: Sequence[Column]
     text: Sequence[str] = ()
     """Columns that are left out because they contain text."""
     read: Container[str] = ()
-    """Columns that are read already."""
+    """Columns that another input or cost already reads."""
     stored: bool = True
-    """Whether it is a dataset, whose columns cannot be combined."""
+    """Whether the data are a stored dataset, whose columns can no longer be combined."""
     convertible: bool = False
     """Whether columns can still get other dtypes."""
 
     def remedy(self, name: str, column: str, dtype: str, shape: Sequence[int], fitting: Sequence[str] = ()) -> str:
-        """What to type for the input or target ``name``, which should read ``column``. ``fitting``: columns that can be meant."""
+        """Suggests a flag for the input or target ``name``, which should read ``column``. ``fitting``: the candidate columns."""
         if fitting:
             return f"Name it with --column {quote(f'{name}=COLUMN')}"
         if column in self.text:
@@ -122,7 +122,7 @@ class AvailableColumns:
         return f"If one of them is meant, name it with --column {quote(f'{name}=COLUMN')}"
 
     def _neighbours(self, count: int) -> str:
-        """An example of a range of so many columns with single numbers; '' if there is none."""
+        """Returns a plausible range of ``count`` adjacent scalar columns, or '' if there is none."""
         runs = [self.columns[first : first + count] for first in range(len(self.columns) - count + 1)]
         runs = [run for run in runs if not any(c.shape or c.name in self.read for c in run)]
         # Columns that are alike probably belong together.
@@ -143,7 +143,7 @@ class AvailableColumns:
 
 def misfit(what: str, column: Column, dtype: str, shape: Sequence[int], has: str) -> str:
     """The message for a column of another dtype or shape. ``what`` and ``has`` are those of :func:`missing`."""
-    # If only the dtype differs, as for whole numbers of a csv, which are int64, it can be converted.
+    # If only the dtype differs, as for the integers of a csv, which are int64, it can be converted.
     hint = ""
     if column.shape == tuple(shape):
         hint = f"; add it with --dtype {quote(f'{column.name}={dtype}')}"
@@ -153,8 +153,7 @@ def misfit(what: str, column: Column, dtype: str, shape: Sequence[int], has: str
 
 
 def converts(column: Column, dtype: str, shape: Sequence[int]) -> bool:
-    """Whether a column needs another dtype for an input or a cost, or has the same number of elements without the axes. Its
-    numbers decide whether it can have that dtype."""
+    """Whether a column needs a conversion: to another dtype (if its values allow), or from a flat shape with as many elements."""
     if column.shape == tuple(shape):
         return column.dtype != dtype
     return len(column.shape) < 2 and math.prod(column.shape) == math.prod(shape)
@@ -170,19 +169,16 @@ def choose(
     convertible: bool = False,
     left_out: Sequence[str] | None = None,
 ) -> Choice:
-    """Choose columns for ``definition``, which must be analysed. ``wanted``: the user's choices, by input or target.
-    ``convertible``: columns can still be converted to other dtypes. ``left_out``: of new data, the columns that are not there
-    because they contain text.
+    """Choose columns for ``definition``, which must be analyzed. ``wanted``: the user's choices, by input or target. ``convertible``:
+    columns can still be converted to other dtypes. ``left_out``: the columns of new data that were dropped because they contain text.
 
-    An input reads exactly the column that its file names. One that names none reads the column of its own name, or else the
-    only one with its dtype and shape that nothing else reads. It is not known whether the file of a stored network names a
-    column, so such an input reads another one only in text, which has only one that can be meant.
+    An input reads exactly the column that its file names. One that names none reads the column of its own name, or else the only one with
+    its dtype and shape that nothing else reads. It is not known whether the file of a stored model names a column, so such an input reads
+    another one only in text, which has only one that can be meant.
 
-    A cost reads its target. One without a target reads ``targets``, or else the only column with the dtype and shape that it
-    needs that no input reads.
+    A cost reads its target. One without a target reads ``targets``, or else the only column of its dtype and shape that no input reads.
 
-    Raises :class:`InvalidData` if a column is missing or the choice is not clear, and :class:`UsageError` for a name in
-    ``wanted`` that the network does not have.
+    Raises :class:`InvalidData` if a column is missing or ambiguous, and :class:`UsageError` for an unknown name in ``wanted``.
     """
     names, has = [column.name for column in columns], described(source, columns)
     composed = {normalize("NFC", name): name for name in names}
@@ -298,8 +294,7 @@ def _needs(definition: Definition) -> dict[str, tuple[str, tuple[int, ...]]]:
 def _fitting(
     what: str, free: Sequence[Column], dtype: str, shape: Sequence[int], has: str, convertible: bool
 ) -> list[str]:
-    """The columns that can be meant where a dtype and shape are needed. Whole numbers can also be real ones: one column of
-    prices has 300, another 299.99.
+    """Returns the candidate columns for a dtype and shape. Integers also count as floats: one column of prices has 300, another 299.99.
 
     Raises :class:`InvalidData` if the only one needs a conversion and is not ``convertible``.
     """
@@ -332,8 +327,7 @@ def _check_wanted(definition: Definition, names: Sequence[str], has: str, wanted
 
 
 def _pairs(definition: Definition, reads: Mapping[str, str], targets: Mapping[str, str]) -> Pairs:
-    """What differs from the definition. Raises :class:`UsageError` if an input and a cost have one name and need two
-    columns."""
+    """Returns the choices that differ from the definition. Raises :class:`UsageError` if one name would need two columns."""
     changed = {i.name: reads[i.name] for i in definition.inputs if i.column != reads[i.name]}
     changed |= {cost.target: targets[cost.name] for cost in definition.costs if cost.target != targets[cost.name]}
     pairs = tuple(sorted(changed.items()))

@@ -32,7 +32,7 @@ COLUMN_DTYPES = ("int64", "float32", "float64")
 IGNORED_TARGET = -100
 """Targets with this value are ignored."""
 IGNORED_BYTES = 4
-"""Bytes of the number of ignored positions in a row."""
+"""Size in bytes of the count of ignored target positions that is stored for each row."""
 FORMAT = 1
 NAME_CHARACTERS = 200
 _COLUMNS_SHOWN = 10
@@ -43,7 +43,7 @@ def is_sha256(text: str) -> bool:
 
 
 DELETED = "datasets/deleted/"
-"""With the id of a dataset: it was deleted on purpose, so a mirror may delete it, too."""
+"""Key prefix of the tombstones of datasets that were deleted on purpose, so that a mirror may delete them too."""
 
 
 def manifest_key(dataset: str) -> str:
@@ -55,13 +55,13 @@ def shard_key(sha256: str) -> str:
 
 
 def tokenizer_key(sha256: str) -> str:
-    """A tokenizer is a ``tokenizer.json`` of the ``tokenizers`` library."""
+    """Returns the store key of a ``tokenizer.json`` of the ``tokenizers`` library."""
     return f"datasets/shards/{sha256}.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """``shape`` leaves out the row axis."""
+    """A column of a dataset. ``shape`` is that of one row's value."""
 
     name: str
     dtype: str
@@ -73,7 +73,7 @@ class Column:
 
 
 def listed(columns: Iterable[str]) -> str:
-    """Columns for a message, which names a few if there are many."""
+    """Joins column names for a message, and elides the middle ones if there are many."""
     return ", ".join(fewer(list(columns), _COLUMNS_SHOWN))
 
 
@@ -88,7 +88,7 @@ def input_column(columns: Sequence[Column], name: str) -> Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shard:
-    """``count`` rows (tokens, for text) of one column."""
+    """A stored object with ``count`` rows (tokens, for text) of one column."""
 
     sha256: Sha256
     count: int
@@ -96,7 +96,7 @@ class Shard:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Split:
-    """``count`` rows (tokens, for text); ``shards`` has one sequence per stored column, in the columns' order."""
+    """The training or validation split: ``count`` rows (tokens, for text), and the shards of each stored column, in the columns' order."""
 
     count: int
     shards: tuple[tuple[Shard, ...], ...]
@@ -104,9 +104,9 @@ class Split:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ignored:
-    """For an int64 column with ``IGNORED_TARGET``: the number of such positions in each row.
+    """Shards with the number of ``IGNORED_TARGET`` positions in each row of an int64 column, as little-endian uint32.
 
-    uint32, little endian, in separate shards. They give the number of valid targets of a step before it starts.
+    They give the number of valid targets of a step before it starts.
     """
 
     column: str
@@ -116,7 +116,7 @@ class Ignored:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Classes:
-    """For an int64 column of classes: the label of each class, by its number."""
+    """The class labels of an int64 column, indexed by class number."""
 
     column: str
     labels: tuple[str, ...]
@@ -126,11 +126,8 @@ _KEPT = " (in "
 
 
 def kept_name(source: str, column: str) -> str:
-    """The name under which the class numbers of ``source`` stay a column of their own, with their labels, although they are also
-    in ``column``. A column that was converted has both names.
-
-    Networks do not read such a column. It tells what the numbers mean when training goes on with other data.
-    """
+    """Returns the name of the hidden column that keeps the class numbers and labels of ``source`` after they were merged or converted into
+    ``column``. Models do not read it; it tells what the numbers mean when training continues with other data."""
     return f"{source}{_KEPT}{column})"
 
 
@@ -145,8 +142,8 @@ class TokenizerRef:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
-    """See the module's docstring. ``tokenizer``, ``text_sha256``, ``source_bytes`` and ``replaced`` belong to text,
-    ``ignored`` and ``classes`` (sorted by column) to columns."""
+    """The description of a dataset, whose sha256 is its id. ``tokenizer``, ``text_sha256``, ``source_bytes`` and ``replaced`` belong to the
+    kind ``text``; ``ignored`` and ``classes`` (sorted by column) to ``columns``."""
 
     name: str
     kind: str
@@ -162,7 +159,7 @@ class Manifest:
     ignored: tuple[Ignored, ...] = ()
     classes: tuple[Classes, ...] = ()
     origin: Origin | None = None
-    """Where the rows of a table are that stays where it is; ``None`` = in the store."""
+    """The remote files of a table that is read in place; ``None`` = its rows are in the store."""
 
     def __post_init__(self) -> None:
         problem = _problem(self)
@@ -174,7 +171,7 @@ class Manifest:
         return DatasetId(hashlib.sha256(self.to_bytes()).hexdigest())
 
     def split(self, name: str) -> Split:
-        """Raises :class:`InvalidData` unless ``name`` is ``train`` or ``validation``."""
+        """Returns the split ``train`` or ``validation``. Raises :class:`InvalidData` for another name."""
         if name == "train":
             return self.train
         if name == "validation":
@@ -183,7 +180,7 @@ class Manifest:
 
     @property
     def kept(self) -> dict[str, tuple[str, str]]:
-        """The columns that only keep class numbers (:func:`kept_name`), each with its source and the column that networks read."""
+        """The hidden columns that only keep class numbers (:func:`kept_name`), each with its source and the column that models read."""
         names = {column.name for column in self.stored}
         found: dict[str, tuple[str, str]] = {}
         for name in (entry.column for entry in self.classes):
@@ -197,8 +194,7 @@ class Manifest:
         return found
 
     def labels_in(self, column: str) -> dict[str, tuple[str, ...]]:
-        """The labels behind the numbers in a column: its own under '', and those of others that became part of it under their
-        names."""
+        """Returns the class labels of a column: its own under '', and those of the columns that were merged into it under their names."""
         labels = {entry.column: entry.labels for entry in self.classes}
         if column in labels:
             return {"": labels[column]}
@@ -209,20 +205,20 @@ class Manifest:
         }
 
     def rows(self, split: str, context: int) -> int:
-        """Rows of a split. ``context``: tokens of a row of text, 0 for columns."""
+        """Returns the number of examples in a split. ``context``: the sequence length for text, 0 for columns."""
         self._check_context(context)
         count = self.split(split).count
         return max(0, (count - 1) // context) if self.kind == "text" else count
 
     def columns_for(self, context: int) -> tuple[Column, ...]:
-        """The columns of rows as a network reads them."""
+        """Returns the columns as a model reads them: for text, ``tokens`` and ``targets`` of length ``context``."""
         self._check_context(context)
         if self.kind == "text":
             return tuple(Column(name=name, dtype="int64", shape=(context,)) for name in ("tokens", "targets"))
         return self.stored
 
     def valid_targets_per_row(self, context: int) -> int:
-        """Valid targets per row. Text: one per position. Columns: 0 = all elements of the targets, -1 = see ``ignored``."""
+        """Returns the targets per example that count in the loss. Text: one per position. Columns: 0 = all elements, -1 = see ``ignored``."""
         self._check_context(context)
         return -1 if self.ignored else context
 

@@ -9,12 +9,12 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any, ClassVar
 
 SHOWN_ENTRIES = 4
-"""The representation of an event counts the entries of larger collections."""
+"""Largest collection that the ``repr`` of an event prints in full; of larger ones it prints the size."""
 _ID = re.compile(r"\b([0-9a-f]{8})[0-9a-f]{8,}\b")
 
 
 def _short(value: Any) -> str:
-    """A value with five digits, the first eight characters of ids, and few entries. Empty for nothing."""
+    """Formats a value for ``repr``: five digits, the first eight characters of ids, few entries. Returns '' for an empty value."""
     match value:
         case float():
             return f"{value:.5g}"
@@ -32,7 +32,7 @@ def _short(value: Any) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class SessionEvent:
-    """Base. ``kind`` names the class in the event log."""
+    """Base class of all session events. ``kind`` is the name of the class in the event log."""
 
     kind: ClassVar[str] = ""
 
@@ -40,7 +40,7 @@ class SessionEvent:
         return asdict(self)
 
     def __repr__(self) -> str:
-        """Short enough for a notebook. :meth:`data` has everything."""
+        """Returns an abbreviated form for notebooks; :meth:`data` has everything."""
         shown = ((entry.name, _short(getattr(self, entry.name))) for entry in fields(self))
         return f"{type(self).__name__}({', '.join(f'{name}={text}' for name, text in shown if text)})"
 
@@ -60,7 +60,7 @@ class StepDone(SessionEvent):
     """Values of the model's metrics by name, without values that are not finite. Empty for steps that an orchestrator only
     knows from checkpoints, because it started later."""
     rows: int | None = None
-    """Number of rows in the step, if the model does not predict tokens: its speed is counted in rows."""
+    """Number of examples in the step, if the model does not predict tokens and its throughput is thus counted in examples."""
 
     def data(self) -> dict[str, Any]:
         """The fields as JSON data, without empty ``metrics`` and ``rows``."""
@@ -69,22 +69,21 @@ class StepDone(SessionEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Corrected(SessionEvent):
-    """Steps are computed again, because results were wrong: two other PNodes have computed them with another result.
+    """Steps are recomputed, because two other PNodes have contradicted their results. Losses reported from step ``first`` on are void.
 
-    ``peer``: whose results; empty = two PNodes contradict each other, and it is unknown which one is wrong. Losses that were reported
-    for the steps from ``first`` on are not valid.
+    ``peer`` is the PNode that was wrong; empty = two PNodes contradict each other, and it is unknown which one is wrong.
     """
 
     kind: ClassVar[str] = "corrected"
     peer: str
     step: int
-    """The first one that is proven to be wrong."""
+    """First step whose result is proven to be wrong."""
     first: int
     reason: str
     unproven: int = 0
-    """The steps from this one to ``first`` are kept, although the same PNode took part and was not audited there; 0 = there are none."""
+    """First of the steps before ``first`` that are kept although the same PNode took part in them unaudited; 0 = there are none."""
     evidence: str = ""
-    """Its id, for ``dcnr trust check``."""
+    """Id of the evidence of the wrong result, for ``dcnr trust check``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -99,7 +98,7 @@ class Placed(SessionEvent):
     why: Mapping[str, str]
     numeric_class: str
     twins: Mapping[str, str] = field(default_factory=dict)
-    """PNode to the one that computes the same (``--redundancy 2``)."""
+    """Maps each host to its twin, which computes the same pipeline stage (``--redundancy 2``)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -124,7 +123,7 @@ class VNodeMoved(SessionEvent):
 class RecoveryPhase(SessionEvent):
     """One phase of a recovery, in the order ``detected``, ``decided``, ``logged``, ``ticketed``, ``loaded``, ``regained``.
 
-    ``ms`` is the duration of this phase; ``detected`` starts at the lost peer's last sign of life.
+    ``ms`` is the duration of this phase; ``detected`` starts at the lost peer's last heartbeat or message.
     """
 
     kind: ClassVar[str] = "recovery_phase"
@@ -183,9 +182,9 @@ class CheckpointDropped(SessionEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Evaluated(SessionEvent):
-    """Validation loss of the checkpoint of ``step``: the mean over the valid targets of ``rows`` rows.
+    """Validation loss of the checkpoint of ``step``: the mean over the valid targets of ``rows`` examples.
 
-    Figures that the model does not have are ``None``, and so are accuracies that PNodes of older versions did not count.
+    Metrics that the model does not have are ``None``, and so are accuracies that PNodes of older versions did not count.
     """
 
     kind: ClassVar[str] = "evaluated"
@@ -200,7 +199,7 @@ class Evaluated(SessionEvent):
     perplexity: float | None = None
     """exp(loss), if the model predicts tokens and its loss is one mean cross entropy."""
     held_out: int | None = None
-    """Number of all held-out rows, of which the first ``rows`` were evaluated; ``None`` = not known."""
+    """Number of all validation examples, of which the first ``rows`` were evaluated; ``None`` = not known."""
 
     def data(self) -> dict[str, Any]:
         """The fields as JSON data, without those that are ``None``."""
@@ -286,7 +285,7 @@ LAST_KINDS = frozenset({"finished", "failed", "stopped", "suspended"})
 
 
 def parse(kind: str, data: str) -> SessionEvent:
-    """An event of the log as its class. Unknown kinds become :class:`Other`; unknown fields are dropped."""
+    """Parses an entry of the event log into its class. Unknown kinds become :class:`Other`; unknown fields are dropped."""
     values = json.loads(data)
     known = KINDS.get(kind)
     if known is None:

@@ -1,4 +1,4 @@
-"""Checks a dataset against a network and a recipe, in clients before the upload and in the owner before the record."""
+"""Checks a dataset against a model and a recipe: in clients before the upload, and in the owner before it writes the record."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dcnr.session.recipe import Recipe
 
 
 def row_length(definition: Definition, manifest: Manifest) -> int:
-    """The length of a row of text for a network, 0 for columns."""
+    """Returns the model's sequence length for a text dataset, and 0 for a dataset of columns."""
     return definition.inputs[0].shape[0] if manifest.kind == "text" and definition.inputs[0].shape else 0
 
 
@@ -28,7 +28,7 @@ def columns_for(
     convertible: bool = False,
     left_out: Sequence[str] | None = None,
 ) -> Choice:
-    """Choose the columns of a dataset for an analysed network; see :func:`dcnr.session.columns.choose`."""
+    """Choose the columns of a dataset for an analyzed model; see :func:`dcnr.session.columns.choose`."""
     return choose(
         definition,
         _offered(manifest, row_length(definition, manifest)),
@@ -41,13 +41,13 @@ def columns_for(
 
 
 def _offered(manifest: Manifest, context: int) -> list[Column]:
-    """The columns that networks can read."""
+    """Returns the columns of a dataset that models can read."""
     kept = manifest.kept
     return [column for column in manifest.columns_for(context) if column.name not in kept]
 
 
 def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dict[str, Column]:
-    """The columns in ``data`` that ``network`` reads in another dtype or shape, as it needs them."""
+    """Returns the columns in ``data`` that the model reads in another dtype or shape, with the dtype and shape that it needs."""
     definition = applied(network.definition, columns)
     stored = {column.name: column for column in data}
     needs: dict[str, set[Column]] = {}
@@ -61,11 +61,10 @@ def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dic
 
 
 def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
-    """Check a dataset. Returns the length of a row of text for ``network``, 0 for columns.
+    """Checks that a dataset fits the model and the recipe. Returns the sequence length for text, 0 for columns.
 
-    Raises :class:`InvalidData` if a column is missing or has another dtype or shape, if the network lacks tokens of the
-    tokenizer, or if there are fewer rows than a batch needs. Raises :class:`UsageError` if evaluations are requested and no
-    rows are held out, or with a top-k accuracy that the network does not have.
+    Raises :class:`InvalidData` if a column is missing or has another dtype or shape, the model lacks tokens of the tokenizer, or there are
+    fewer examples than a batch. Raises :class:`UsageError` for evaluations without validation examples or with an impossible top-k.
     """
     definition = applied(network.definition, recipe.columns)
     context = row_length(definition, manifest)
@@ -142,11 +141,10 @@ def _check_vocabulary(network: Network, tokens: int) -> None:
 
 
 def same_weights(network: Network, source: Network, whose: str = "session") -> None:
-    """``whose``: what has the weights. Raises :class:`InvalidNetwork` with every difference, unless both networks have the same VNodes with parameters of the
-    same names, shapes and dtypes, so that the states of one are weights for the other.
+    """Raises :class:`InvalidNetwork` with every difference, unless both models have the same VNodes with parameters of the same names,
+    shapes and dtypes, so that the weights of ``source`` fit ``network``. ``whose`` names the source in messages.
 
-    They are compared as written in their files, which is the form that users know. They must also be rewritten to the same
-    form, because states belong to that form.
+    They are compared as written in their files, which users know. They must also be rewritten alike, because states belong to that form.
     """
     mine, theirs = _weights(network), _weights(source)
     problems = []
@@ -171,7 +169,7 @@ def same_weights(network: Network, source: Network, whose: str = "session") -> N
 
 
 _Parameter = tuple[str, tuple[int, ...]]
-"""dtype and shape"""
+"""The dtype and the shape of a parameter tensor."""
 
 
 def _weights(network: Network) -> dict[str, _Parameter]:

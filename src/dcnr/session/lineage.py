@@ -1,5 +1,5 @@
-"""From which stores a store descends. A mirror that is continued after the loss of its store is a new store, in which all sessions have
-new ids. So no number of a log is given twice, and nothing that PNodes hold of the lost store is valid in the new one."""
+"""The ancestry of a store. A mirror that is promoted after the loss of its store becomes a new store, in which all sessions have new ids.
+So no log index is used twice, and nothing that PNodes hold of the lost store is valid in the new one."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from dcnr.model.graph import json_bytes
 from dcnr.session.record import Record
 
 IDENTITY_KEY = "store.json"
-"""It has the format and the id of a store."""
+"""Key of the object with the format version and the id of a store."""
 SUPERSEDED = "lineage/superseded.json"
-"""A store with this object is known to be continued elsewhere, and is not written again."""
+"""Key of the marker that a store was continued elsewhere and must not be written again."""
 STATEMENT = "continued store"
-"""The purpose of the signature under :meth:`Lineage.statement`."""
+"""Domain separator of the signature under :meth:`Lineage.statement`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
-    """``stores``: ids, the oldest first and this one last."""
+    """The ancestry of a store: ``stores`` has the ids of its predecessors, the oldest first, and its own id last."""
 
     stores: tuple[str, ...] = ()
     former: tuple[SessionId, ...] = ()
-    """The ids that its sessions had in the store before it."""
+    """Ids that the store's sessions had in the preceding store."""
     mirror: str = ""
-    """The URL of its own mirror."""
+    """URL of this store's mirror."""
     unsure: bool = False
-    """That one could not be asked whether it was continued."""
+    """Whether the mirror could not be reached to check that it has not taken over from this store."""
 
     @property
     def continued(self) -> bool:
         return len(self.stores) > 1
 
     def nonce(self, requested: str) -> str:
-        """The nonce of a new session. A client that repeats its request after the loss of a store must not get an id of that store."""
+        """Returns the nonce of a new session, tagged so that a request that is retried after the loss of a store gets no id of that store."""
         return requested + "".join(map(_mark, self.stores[1:]))
 
     def renamed(self, record: Record) -> Record:
-        """A session of the store before this one, as it continues here."""
+        """Returns the record of a session of the preceding store with the nonce, and thus the id, that it has in this store."""
         return replace(record, nonce=record.nonce + _mark(self.stores[-1]))
 
     def owns(self, record: Record) -> bool:
@@ -55,7 +55,7 @@ class Lineage:
         return found
 
     def statement(self, community: str) -> bytes:
-        """What PNodes keep and pass on, so that an orchestrator of an older store learns of this one."""
+        """Returns the statement of ancestry that PNodes keep and gossip, so that an orchestrator of an older store learns of this one."""
         return json_bytes({"community": community, "stores": list(self.stores)})
 
 
@@ -64,7 +64,7 @@ def _mark(store: str) -> str:
 
 
 def stores_in(statement: bytes, community: str) -> tuple[str, ...]:
-    """Those of a :meth:`Lineage.statement`; none if it is malformed or of another community."""
+    """Returns the store ids in a :meth:`Lineage.statement`; none if it is malformed or of another community."""
     try:
         value = json.loads(statement)
         return tuple(map(str, value["stores"])) if value["community"] == community else ()
@@ -73,7 +73,7 @@ def stores_in(statement: bytes, community: str) -> tuple[str, ...]:
 
 
 def refusal(store: str, mirror: str) -> str:
-    """Why an orchestrator does not use a store that was continued elsewhere."""
+    """Returns the error message for a store that was continued elsewhere."""
     other = mirror or "MIRROR"
     return (
         f"store {store} is not written any more, because it was continued from its mirror: use --store {other}. "

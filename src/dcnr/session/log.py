@@ -1,7 +1,7 @@
-"""The log of a session: its entries, their format, and the state that follows from them.
+"""The write-ahead log of a session: its entries, their format, and the :class:`SessionState` that results from replaying them.
 
-Each ``log/<n>`` contains one JSON object, with n = 20 digits from 1. It is created once and never changed. Everything that
-does not follow from record and log is written to the log before it is carried out.
+Each ``log/<n>`` contains one JSON object, with n = 20 digits from 1. It is created once and never changed. Every decision that does not
+follow from record and log is written to the log before it is carried out.
 """
 
 from __future__ import annotations
@@ -79,10 +79,9 @@ class Author:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One entry. ``nonce`` lets an author recognise its own entry after an append with an unknown outcome.
+    """An entry of a session's log. ``nonce`` lets an author recognize its own entry after an append with an unknown outcome.
 
-    In a community its author signs the :attr:`header`. Then it also has the ``session``, the author's ``key`` and the
-    ``signature``, both in hexadecimal.
+    In a community the author signs the :attr:`header`, and the entry also has ``session``, and ``key`` and ``signature`` in hexadecimal.
     """
 
     index: LogIndex
@@ -111,13 +110,13 @@ class Entry:
 
     @property
     def header(self) -> bytes:
-        """What the author signs: everything, with the hash of the body instead of the body."""
+        """The bytes that the author signs: the entry with the hash of its body in place of the body."""
         body = hashlib.sha256(json_bytes(dict(self.body))).hexdigest()
         return json_bytes({**self._head(), "session": self.session, "body": body})
 
     @property
     def authority(self) -> tuple[Signed, ...]:
-        """The signed header; empty if the entry has no signature. Raises ``ValueError`` if they are not hexadecimal."""
+        """The signed header; empty if the entry has no signature. Raises ``ValueError`` if key or signature are not hexadecimal."""
         if not self.signature:
             return ()
         return (Signed(body=self.header, key=bytes.fromhex(self.key), signature=bytes.fromhex(self.signature)),)
@@ -145,7 +144,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Base:
-    """The state from which a placement starts: that after ``step``, described by ``manifest``; step 0 = init(seed)."""
+    """The training state after ``step``, described by ``manifest``, from which a placement starts. Step 0 = initialized from the seed."""
 
     step: int = 0
     manifest: Sha256 | None = None
@@ -161,7 +160,7 @@ class Base:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Spot:
-    """The place of a VNode: its PNode, the incarnation of the PNode, its worker, and the numeric class."""
+    """The location of a VNode in a placement: its PNode with incarnation, the worker there, and the numeric class."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -184,7 +183,7 @@ class Spot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Keeper:
-    """A PNode that has a VNode's state of the base, with its incarnation and addresses."""
+    """A PNode that holds a peer snapshot of a VNode at the base step, with its incarnation and addresses."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -205,7 +204,7 @@ class Keeper:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extension:
-    """More steps for a session: ``steps`` in all. The added ones have this learning rate."""
+    """An extension of a session to a total of ``steps`` steps. The added steps have this constant learning rate."""
 
     steps: int
     learning_rate: float
@@ -219,41 +218,41 @@ class Extension:
 
 
 def extended(recipe: Recipe, extensions: Iterable[Extension]) -> Recipe:
-    """The recipe of a session's record, after the extensions in its log."""
+    """Returns the recipe with the given extensions applied."""
     for extension in extensions:
         recipe = recipe.extended(extension.steps, extension.learning_rate)
     return recipe
 
 
 def trained(recipe: Recipe, entries: Iterable[Entry]) -> Recipe:
-    """The same, from all entries of the log."""
+    """Returns the recipe with all ``Extend`` entries of the log applied."""
     return extended(recipe, (Extension.from_json(entry.body) for entry in entries if entry.kind is Kind.EXTEND))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionState:
-    """The state after the entries up to ``last``, computed by :func:`apply_entry` from one entry after another."""
+    """The state of a session after its log entries up to index ``last``, as :func:`apply_entry` computes it."""
 
     last: LogIndex = LogIndex(0)
     epoch: Epoch = Epoch(0)
     owner: Author | None = None
     status: str = "new"
-    """new, running, suspended, stopped, finished, failed, deleted."""
+    """Lifecycle status: new, running, suspended, stopped, finished, failed or deleted. Stored as ``state``."""
     reason: str = ""
     instance: Instance = Instance(0)
-    """Index of the newest Place, Rollback or Move."""
+    """Log index of the newest ``Place``, ``Rollback`` or ``Move``, which fences off messages of older placements."""
     placement: Mapping[VNodeId, Spot] = field(default_factory=dict)
     window: int = 0
     base: Base = field(default_factory=Base)
     keepers: Mapping[VNodeId, tuple[Keeper, ...]] = field(default_factory=dict)
-    """PNodes that have the states of the base, if it is not a commit."""
+    """Per VNode, the PNodes that hold its peer snapshot of the base; empty if the base is a committed checkpoint."""
     commits: tuple[Base, ...] = ()
-    """Commits that are neither dropped nor invalidated, ascending."""
+    """Committed checkpoints that are neither dropped nor invalidated, by ascending step."""
     failures: tuple[tuple[int, str], ...] = ()
     """(step, VNode) of task failures that led to a Rollback. The second one at a step appends Fail."""
     since: str = ""
-    """Kind of the newest entry except ``Acquire``; shows whether anything has happened since a placement. :data:`CORRECTING` until the
-    placement after wrong results."""
+    """Kind of the newest log entry other than ``Acquire``, which shows whether anything has happened since a placement. After wrong results
+    it is :data:`CORRECTING` until the next placement."""
     extensions: tuple[Extension, ...] = ()
     validation: Mapping[str, Any] = field(default_factory=dict)
     """Data of the newest :class:`~dcnr.session.events.Evaluated`; empty = nothing was evaluated."""
@@ -281,7 +280,7 @@ class SessionState:
         return len(self.updaters) == 2
 
     def newest(self) -> Base:
-        """The newest commit, or the initial state."""
+        """Returns the newest committed checkpoint, or the initial state."""
         return self.commits[-1] if self.commits else Base()
 
     def spots(self) -> dict[VNodeId, PeerId]:
@@ -289,15 +288,15 @@ class SessionState:
         return {v: spot.peer for v, spot in self.placement.items()}
 
     def on_pnodes(self) -> bool:
-        """Whether the placement's base is not a commit, but a state that only PNodes have."""
+        """Whether the placement's base is a peer snapshot that is newer than every committed checkpoint."""
         return self.base.manifest is not None and self.base.step > self.newest().step
 
     def furthest(self) -> Base:
-        """The newest commit or, if it is newer, the base, which may be a state that only PNodes have."""
+        """Returns the newest committed checkpoint, or the placement's base (a peer snapshot) if that is newer."""
         return max(self.newest(), self.base, key=lambda base: base.step)
 
     def to_json(self) -> dict[str, Any]:
-        """The state that ``Acquire`` and placements contain, so that reading a log stays fast."""
+        """Serializes the state for ``Acquire`` and placement entries, which embed it so that readers need not replay the whole log."""
         found = {
             "state": self.status,
             "reason": self.reason,
@@ -348,7 +347,7 @@ def signed_to_json(signed: Signed) -> list[str]:
 
 
 def signed_from_json(value: Any) -> Signed:
-    """Raises ``ValueError`` or ``TypeError`` if it is malformed."""
+    """Parses the result of :func:`signed_to_json`. Raises ``ValueError`` or ``TypeError`` if it is malformed."""
     body, key, signature = value
     return Signed(body=str(body).encode(), key=bytes.fromhex(key), signature=bytes.fromhex(signature))
 
@@ -356,11 +355,11 @@ def signed_from_json(value: Any) -> Signed:
 RESUMING = frozenset({Kind.RESUME, Kind.EXTEND})
 """Kinds of entries after which a session that had ended is placed again."""
 PLACING = frozenset({Kind.PLACE, Kind.ROLLBACK, Kind.MOVE})
-"""Kinds of entries with a place for every VNode."""
+"""Kinds of log entries that assign every VNode to a PNode."""
 CORRECTING = "Correcting"
-"""Value of :attr:`SessionState.since`: the hosts have wrong results, so nobody may take them over."""
+"""Value of :attr:`SessionState.since` while the hosts have wrong results, so that no new owner may adopt them."""
 FOLDED = frozenset({Kind.ACQUIRE, *PLACING})
-"""Kinds of entries with the complete state: a reader may start at the newest of these."""
+"""Kinds of log entries that embed the complete session state, so that a reader may start at the newest of them."""
 
 
 def apply_entry(state: SessionState, entry: Entry) -> SessionState:
@@ -418,13 +417,13 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
 
 
 def _corrected(state: SessionState, after: int) -> SessionState:
-    """Everything that was computed after a step may be wrong."""
+    """Discards the checkpoints and the base that are newer than step ``after``, because they may be wrong."""
     state = replace(state, commits=tuple(c for c in state.commits if c.step <= after), since=CORRECTING)
     return state if state.base.step <= after else replace(state, base=state.newest(), keepers={})
 
 
 def _replaced(state: SessionState, lost: PeerId) -> SessionState:
-    """The twin of a lost host takes its place. If a twin is lost, its host continues alone."""
+    """Promotes the standby (twin or second updater) of a lost host. If a standby is lost, its host continues alone."""
     by = state.standbys.get(lost)
     return replace(
         state,
@@ -436,7 +435,7 @@ def _replaced(state: SessionState, lost: PeerId) -> SessionState:
 def placed(
     state: SessionState, *, index: LogIndex, placement: Mapping[VNodeId, Spot], window: int, base: Base
 ) -> SessionState:
-    """The complete state for a ``Place``, ``Rollback`` or ``Move`` at ``index``; a commit needs no keepers."""
+    """Returns the session state to embed in a ``Place``, ``Rollback`` or ``Move`` at ``index``, without keepers, as for a checkpoint."""
     return replace(
         state,
         instance=Instance(index),

@@ -1,7 +1,7 @@
-"""The table of all events that have no class in :mod:`dcnr.session.events`: their fields with types, how much they matter, and their sentences.
+"""The table of all events that have no class in :mod:`dcnr.session.events`: their typed fields, severity and message templates.
 
-Programs get them as :class:`~dcnr.session.events.Other`. ``dcnr events`` and the page show the sentences. The simulator checks each event against
-this table.
+Programs get them as :class:`~dcnr.session.events.Other`, ``dcnr events`` and the dashboard show the messages, and the simulator checks each
+event against this table.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from typing import Any
 
 
 class Level(StrEnum):
-    """How much an event matters to people."""
+    """Severity of an event."""
 
     DETAIL = "detail"
     INFO = "info"
     WARNING = "warning"
-    """Something has gone wrong, and the network deals with it."""
+    """Severity of a failure that the network handles by itself."""
     ERROR = "error"
-    """Somebody has to do something."""
+    """Severity of a failure that needs a person to act."""
 
 
 class PeerField(str):
-    """The type of a field with the id of a peer."""
+    """Marker type of an event field that holds the id of a peer."""
 
 
 class PeersField(list[str]):
-    """The same for several."""
+    """Marker type of an event field that holds a list of peer ids."""
 
 
 TYPES: Mapping[str, type] = {
@@ -44,31 +44,34 @@ TYPES: Mapping[str, type] = {
     **dict.fromkeys(("model_name", "release_name"), str),
     **dict.fromkeys(("model", "network", "release", "host", "address", "refused_host", "refused_at"), str),
 }
-"""A field has the same type in all events."""
+"""Type of each event field by name, which is the same in all events."""
 _TYPED_NAMES = {"model": "model_name", "network": "model_name", "release": "release_name"}
-"""Fields whose values programs rely on, each with the field that has the name which people know. Sentences prefer the latter."""
+"""Maps fields whose values programs rely on to the fields with the corresponding display names, which messages prefer."""
 _FIELD = re.compile(r"\{(\w+)\}")
 _OPTIONAL = re.compile(r"\[([^\]]*)\]")
 _HASH = re.compile(r"[0-9a-f]{32,}")
 
 
 def with_model_name(data: dict[str, Any], model_name: str) -> dict[str, Any]:
-    """The fields of an event, and the name under which its model was imported, if it was."""
+    """Returns the fields of an event plus the name under which its model was imported, if it has one."""
     return data | {"model_name": model_name} if model_name else data
 
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """``sentence``: with fields in braces. A part in brackets is left out if one of its fields is empty. ``more``: other fields."""
+    """Severity and message template of one kind of event. ``more`` names the fields that ``sentence`` does not show.
+
+    ``sentence`` has fields in braces; a part in brackets is left out if one of its fields is empty.
+    """
 
     level: Level
     sentence: str
     more: str = ""
     followed: bool = False
-    """Whoever follows its session in a terminal sees it, too."""
+    """Whether a terminal that follows the session also prints this event."""
 
     def text(self, data: Mapping[str, Any]) -> str:
-        """With the beginnings of ids. Other versions may send other fields."""
+        """Formats the message, with shortened ids. It tolerates missing and unknown fields, which other versions may send."""
         data = {**data, **{name: data[typed] for name, typed in _TYPED_NAMES.items() if data.get(typed)}}
 
         def optional(part: re.Match[str]) -> str:
@@ -77,7 +80,7 @@ class Notice:
         return _FIELD.sub(lambda name: _shown(name[1], data.get(name[1], "?")), _OPTIONAL.sub(optional, self.sentence))
 
     def problem(self, data: Mapping[str, Any]) -> str:
-        """What does not fit this row; '' = nothing."""
+        """Returns why an event's data do not match this declaration, or '' if they do."""
         known = {*_FIELD.findall(self.sentence), *self.more.split()}
         if missing := set(_FIELD.findall(_OPTIONAL.sub("", self.sentence))) - data.keys():
             return f"{min(missing)} is missing"
@@ -145,7 +148,7 @@ NOTICES: Mapping[str, Notice] = {
     "not_adopted": Notice(WARNING, "the session is placed again[, because PNode {peers} does not answer]"),
     "stale_epoch": Notice(DETAIL, "PNode {peer} obeys a newer owner of the session", "current ours"),
     "stepped_down": Notice(WARNING, "another orchestrator owns the session: {reason}"),
-    # contributors
+    # data-parallel training
     "contribution_refused": Notice(DETAIL, "PNode {peer} computes no microbatches: {reason}"),
     "contribution_wrong": Notice(WARNING, "the sum of PNode {peer} does not count: {reason}"),
     "contributor_left_out": Notice(WARNING, "the step goes on without PNode {peer}: {reason}"),
@@ -177,7 +180,7 @@ NOTICES: Mapping[str, Notice] = {
     "charter_refused": Notice(WARNING, "a charter is refused: {reason}"),
     "charter_fork": Notice(ERROR, "two versions of the charter compete: {reason}"),
     "ledger_entry_refused": Notice(WARNING, "entry {number} of the ledger is refused: {reason}"),
-    # releases and answers
+    # releases and inference
     "release_promoted": Notice(INFO, "release {release} is promoted[ for model {model}]", "model_name"),
     "release_rolled_back": Notice(INFO, "release {release} is taken back[ for model {model}]", "model_name release_name"),
     "release_unreadable": Notice(ERROR, "release {release} cannot be read: {reason}"),

@@ -1,5 +1,7 @@
-"""Checks that the numbers in a dataset mean what the initial weights of a session have learned: tokens by their tokenizer,
-classes by their labels. Clients do so before the upload, and orchestrators before they create the session."""
+"""Checks that a dataset numbers its tokens and classes as the initial weights of a session have learned them.
+
+Clients check before the upload, and orchestrators before they create the session.
+"""
 
 from __future__ import annotations
 
@@ -16,36 +18,34 @@ from dcnr.session.dataset import Manifest
 from dcnr.session.release import SAME_IDS, TOKENIZER_CONFIG
 
 TRAINED = "bpe:"
-"""How the kind of a tokenizer begins that was trained on the text of its dataset."""
+"""Prefix of the kind of a tokenizer that was trained on the text of its dataset."""
 
 Labels = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Learned:
-    """The session or the release with the initial weights, and its data."""
+    """The tokenizer, columns and class labels with which the source of initial weights, a session or a release, was trained."""
 
     name: str
-    """Its id or name, as the user gave it."""
+    """Id or name of the session or release, as the user gave it."""
     kind: str = "session"
     """``session`` or ``release``."""
     tokenizer: str
-    """sha256, empty if it reads no text."""
+    """The sha256 of the tokenizer; empty if the model reads no text."""
     generation: Mapping[str, Any] = field(default_factory=dict)
-    """See :attr:`dcnr.session.release.Release.generation`."""
+    """Generation defaults and named tokens of the release, as in :attr:`dcnr.session.release.Release.generation`."""
     columns: Pairs
-    """What its inputs and targets read."""
+    """The dataset columns that the model's inputs and targets read in training."""
     definition: Definition
-    """Its network."""
     manifest: Manifest | None
-    """Of its dataset; ``None`` = it was deleted, or is not known."""
+    """Manifest of the training dataset; ``None`` = it was deleted, or is not known."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name}"
 
     def labels(self, columns: Wanted) -> dict[str, Labels]:
-        """The labels that have numbers, by the columns of new files. ``columns``: what the user says that inputs and targets, or
-        columns of the dataset, read there."""
+        """Returns the known class labels by column name in new files. ``columns``: the user's mapping of inputs, targets or former columns."""
         if self.manifest is None:
             return {}
         kept = self.manifest.kept
@@ -58,10 +58,9 @@ class Learned:
 
 
 def check_numbers(learned: Learned, definition: Definition, columns: Pairs, manifest: Manifest) -> list[str]:
-    """Compare ``manifest``, whose ``columns`` a network with this ``definition`` reads, with the data of ``learned``.
+    """Compares the token and class numbers of a dataset, whose ``columns`` the model reads, with those of ``learned``.
 
-    Returns a text for users about each column that cannot be compared. Raises :class:`InvalidData` if a number has another
-    meaning.
+    Returns a warning for each column that cannot be compared. Raises :class:`InvalidData` if a number has another meaning.
     """
     if manifest.tokenizer is not None:
         _check_tokens(learned, manifest)
@@ -99,7 +98,7 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
 
 
 def _unknown(part: str, now: Labels | None, then: Labels | None) -> str:
-    """Why the numbers of a column, or of a ``part`` of one, cannot be compared, or ''. ``None`` = it has no labels."""
+    """Returns why the class numbers of a column, or of a ``part`` of one, cannot be compared, or ''. ``None`` = it has no labels."""
     given = now or then or ()
     if (now is not None and then is not None) or given == tuple(map(str, range(len(given)))):
         return ""
@@ -110,14 +109,14 @@ def _unknown(part: str, now: Labels | None, then: Labels | None) -> str:
 
 
 def _changed(now: Labels | None, then: Labels | None) -> str:
-    """The first class that has another number, or ''. Where one side has no labels, its numbers stand for themselves."""
+    """Describes the first class whose label has changed, or returns ''. On a side without labels, the numbers stand for themselves."""
     numbers = tuple(map(str, range(len(now or then or ()))))
     pairs = enumerate(zip(now or numbers, then or numbers, strict=False))
     return next((f"class {number} is {new!r}, and was {old!r}" for number, (new, old) in pairs if new != old), "")
 
 
 def _remedy(learned: Learned, column: str, former: str, now: Labels | None, then: Labels | None) -> str:
-    """What to type so that ``column`` has the numbers of ``former``, its counterpart in the data of ``learned``."""
+    """Suggests the flags that give ``column`` the class numbers of ``former``, its counterpart in the data of ``learned``."""
     if then is None:
         return f"That {learned.kind} has read the numbers of this column as they are: leave {column!r} out of --classes when you add the data"
     options = f"--like {quote(learned.name)}"
@@ -132,7 +131,7 @@ def _remedy(learned: Learned, column: str, former: str, now: Labels | None, then
 
 
 def _check_tokens(learned: Learned, manifest: Manifest) -> None:
-    """Token numbers of a table were made by the user, who then knows the tokenizer."""
+    """Checks a text dataset's tokenizer against that of the weights. If these were trained on a table of token ids, the user must know it."""
     assert manifest.tokenizer is not None
     known = learned.tokenizer
     config = learned.generation.get(TOKENIZER_CONFIG)
@@ -154,10 +153,10 @@ def _check_tokens(learned: Learned, manifest: Manifest) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Read:
-    """What an input reads, or with what a cost compares an output."""
+    """The dataset column that one input, or the target of one cost, reads."""
 
     place: tuple[VNodeId, int, bool]
-    """A slot of a VNode, and whether it is an input."""
+    """The VNode and slot that the column feeds or is compared with, and whether it is an input."""
     name: tuple[str, bool]
     """The name of the input or of the target, and whether it is an input."""
     column: str

@@ -1,8 +1,7 @@
-"""Where the rows of a table are that stays where it is: files elsewhere, with a hash for each block.
+"""The origin of a remote table: parquet files on other servers that are read in place, with a hash for each block.
 
-The dataset's manifest has the same shards as one of local files, with their hashes. They are not in the store, but made from
-these files when they are needed. The hashes of the blocks prevent that changed bytes are even parsed, those of the shards
-that changed rows are trained on.
+The dataset's manifest lists the same hashed shards as one of local files, but they are made from these files on demand instead of being
+stored. Block hashes keep changed bytes from being parsed, and shard hashes keep changed rows from being trained on.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ BLOCK_BYTES = 1 << 20
 BLOCK_BYTES_MOST = 16 << 20
 URI_CHARACTERS = 2000
 SERVERS_MOST = 16
-"""More web servers than the owner of a PNode names one by one."""
+"""Most web servers of a dataset that PNodes read directly; a volunteer would not list more."""
 _SCHEMES = ("http://", "https://", "s3://")
 _PORTS = {"http": 80, "https": 443}
 
@@ -35,8 +34,8 @@ class OriginFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """Either ``validation`` has the files of the validation split, or ``held_out`` says which rows of ``train`` belong to it:
-    the sha256 of an object with one bit per row, the first row in the lowest bit. Both may be empty."""
+    """The remote files of a table. The validation split is either the files in ``validation``, or the rows of ``train`` that a bitmap marks
+    (the first row in the lowest bit), whose sha256 is ``held_out``. Both may be empty."""
 
     block_bytes: int
     train: tuple[OriginFile, ...]
@@ -45,7 +44,7 @@ class Origin:
 
     @property
     def held_out_bytes(self) -> int:
-        """Size of the object with the bits."""
+        """Size of the bitmap of held-out rows."""
         return -(-rows_of(self.train) // 8)
 
     @property
@@ -62,7 +61,7 @@ class Origin:
         return tuple(found) if len(found) <= SERVERS_MOST else ()
 
     def files(self, split: str) -> tuple[OriginFile, ...]:
-        """The files with the rows of a split, and perhaps with others."""
+        """Returns the files that contain the rows of a split, and perhaps those of the other split too."""
         return self.validation if split == "validation" and not self.held_out else self.train
 
     def to_json(self) -> dict[str, Any]:
@@ -75,7 +74,7 @@ class Origin:
 
     @staticmethod
     def from_json(document: dict[str, Any]) -> Origin:
-        """Raises ``TypeError`` or ``KeyError`` for another form. The values are checked by :func:`origin_problem`."""
+        """Parses an origin. Raises ``TypeError`` or ``KeyError`` for a wrong structure; :func:`origin_problem` checks the values."""
         return Origin(
             block_bytes=document["block_bytes"],
             train=tuple(_file(f) for f in document["train"]),
@@ -108,7 +107,7 @@ def _file(document: dict[str, Any]) -> OriginFile:
 
 
 def origin_problem(origin: Origin, train: int, validation: int) -> str | None:
-    """What is wrong with the origin of a dataset with these numbers of rows."""
+    """Returns why the origin is invalid for a dataset with these numbers of rows, or ``None``."""
     if type(origin.block_bytes) is not int or not 1 <= origin.block_bytes <= BLOCK_BYTES_MOST:
         return f"blocks must have 1 to {BLOCK_BYTES_MOST} bytes, found {origin.block_bytes!r}"
     for file in (*origin.train, *origin.validation):

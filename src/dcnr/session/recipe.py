@@ -1,4 +1,4 @@
-"""The recipe of a session: every choice that can change a bit of a weight, as data."""
+"""The recipe of a session: all hyperparameters and other choices that can change a bit of a weight."""
 
 from __future__ import annotations
 
@@ -18,29 +18,28 @@ MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
 GRADIENT_BITS = (0, 8, 16)
 QUANTIZED_MICROBATCHES_MOST = 1 << 16
-"""Microbatches of a step whose gradients are whole numbers: their sum has 32 bits, and each needs some of them."""
+"""Most microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
 COUNT_MOST = 2**53
 """Largest count, such as a step or a batch size. A float represents all counts up to it exactly."""
 SEED_MOST = 2**63 - 1
 """Largest seed, of either sign, that random generators accept."""
 SAMPLING_SEEDS = -(2**63), 2**63 - 1
-"""The smallest and the largest seed of generated text: what 64 bits hold."""
+"""Range of the seed for sampling text: that of a signed 64-bit integer."""
 EXACT = ("best", "portable")
 PORTABLE = "portable"
 APART = "weight-gradients-step"
-"""Of :data:`FEATURES`: the one that a PNode has only if it was started so."""
+"""Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
-"""Of :data:`FEATURES`: :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
+"""Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
 ANSWERS = "answers"
-"""Of :data:`FEATURES`: answering questions to whole models, which no recipe needs."""
+"""Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
 RELEASES = "releases"
-"""Of :data:`FEATURES`: to begin with the weights of a release, which may have another dtype than the model. A session's record says
-whether it needs that, not its recipe."""
+"""Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Optimizer:
-    """An optimizer by name. ``implementation`` is recorded because fused and foreach kernels differ in bits."""
+    """An optimizer's kind and hyperparameters. ``implementation`` is recorded because fused and foreach kernels differ in bits."""
 
     kind: str = "adamw"
     lr: float = 3e-4
@@ -52,17 +51,17 @@ class Optimizer:
     sgd_momentum: float = 0.0
     """Momentum of nodes that choose sgd in a session with another optimizer. Old records without it used ``momentum``."""
     muon_dtype: str = added("float32", before="bfloat16")
-    """What Muon orthogonalises in. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
+    """The dtype in which Muon orthogonalizes. A CPU without native bfloat16 takes 25 times as long for it as for float32."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """Learning rate over steps: ``warmup`` linear steps up to the peak, then a row of :data:`SCHEDULES`."""
+    """A learning rate schedule: ``warmup`` linear steps up to the peak, then the function ``kind`` of :data:`SCHEDULES`."""
 
     kind: str = "cosine"
     warmup: int = 0
     min_lr: float = 0.0
-    """The rate after the last step. ``constant`` stays at the peak."""
+    """The learning rate after the last step; unused by ``constant``, which stays at the peak."""
     decay_share: float = 0.2
     """For ``wsd``: share of all steps at the end in which the rate decays."""
 
@@ -70,14 +69,14 @@ class Schedule:
 def AdamW(
     lr: float = 3e-4, betas: tuple[float, float] = (0.9, 0.999), eps: float = 1e-8, weight_decay: float = 0.01
 ) -> Optimizer:
-    """Decoupled weight decay (Loshchilov and Hutter, 2019)."""
+    """The AdamW optimizer, with decoupled weight decay (Loshchilov and Hutter, 2019)."""
     return Optimizer(kind="adamw", lr=lr, betas=betas, eps=eps, weight_decay=weight_decay)
 
 
 def Adam(
     lr: float = 3e-4, betas: tuple[float, float] = (0.9, 0.999), eps: float = 1e-8, weight_decay: float = 0.0
 ) -> Optimizer:
-    """Kingma and Ba, 2015; weight decay as an L2 term, as in torch."""
+    """The Adam optimizer (Kingma and Ba, 2015), with weight decay as an L2 term, as in torch."""
     return Optimizer(kind="adam", lr=lr, betas=betas, eps=eps, weight_decay=weight_decay)
 
 
@@ -92,7 +91,7 @@ def Muon(
     betas: tuple[float, float] = (0.9, 0.999),
     eps: float = 1e-8,
 ) -> Optimizer:
-    """Jordan et al., 2024: orthogonalised momentum for the matrices of linear and attention, AdamW for the rest."""
+    """The Muon optimizer (Jordan et al., 2024): orthogonalized momentum for linear and attention matrices, AdamW for the rest."""
     return Optimizer(kind="muon", lr=lr, momentum=momentum, weight_decay=weight_decay, betas=betas, eps=eps)
 
 
@@ -136,7 +135,7 @@ def _constant(schedule: Schedule, peak: float, done: int, steps: int) -> float:
 
 
 def _line(schedule: Schedule, peak: float, done: int, first: int, steps: int) -> float:
-    """From ``peak`` where ``done`` is ``first``, towards ``min_lr`` where it is ``steps``."""
+    """Interpolates the learning rate linearly, from ``peak`` at step ``first`` to ``min_lr`` at step ``steps``."""
     return peak + (schedule.min_lr - peak) * ((done - first) / max(1, steps - first))
 
 
@@ -146,7 +145,7 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
     "wsd": _wsd,
     "constant": _constant,
 }
-"""The rate after the warm-up, of (schedule, peak, steps done, steps in all)."""
+"""Functions of (schedule, peak, steps done, total steps) that give the learning rate after the warm-up, by name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +176,7 @@ class RecipeOptions:
         min=1,
         metavar="K",
     )
-    """0 = the default for the model (:mod:`dcnr.model.metrics`)."""
+    """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
     gradient_bits: int = option(
         0, PARALLELISM, "8 or 16: data-parallel training with quantized gradients; 0: pipeline-parallel.", before=0
     )
@@ -194,7 +193,7 @@ class RecipeOptions:
         "Compute weight gradients per step (in pipeline bubbles) or per microbatch (less memory).",
         before="microbatch",
     )
-    """``step`` separates them from the backward pass, and computes them by the end of the step at the latest. The two differ in bits."""
+    """``step`` computes weight gradients apart from the backward pass, by the end of the step. The two choices differ in bits."""
     redundancy: int = option(
         1, PARALLELISM, "PNodes per pipeline stage; 2 must agree. Only in a community.", before=1, min=1, max=2
     )
@@ -307,11 +306,11 @@ class Recipe(RecipeOptions):
 
     @property
     def rows(self) -> int:
-        """Rows of a microbatch."""
+        """Examples per microbatch."""
         return self.batch_size // self.microbatches
 
     def learning_rate(self, step: int) -> float:
-        """The rate of a step from 1 to T. It only depends on the step, so a resumed session has the same rates."""
+        """Returns the learning rate of a step, counted from 1. It only depends on the step, so a resumed session has the same rates."""
         for last, rate in reversed(self.extensions):
             if step > last:
                 return rate
@@ -326,7 +325,7 @@ class Recipe(RecipeOptions):
         return self.extensions[-1][1] if self.extensions else self.optimizer.lr
 
     def extended(self, steps: int, learning_rate: float) -> Recipe:
-        """The same recipe with more steps, of which the added ones have this learning rate."""
+        """Returns the recipe with a larger total of steps, of which the added ones have this learning rate."""
         return replace(self, steps=steps, extensions=(*self.extensions, (self.steps, learning_rate)))
 
     def _extensions_fit(self) -> bool:
@@ -340,16 +339,16 @@ class Recipe(RecipeOptions):
 
     @property
     def clips_network(self) -> bool:
-        """Whether updates wait for a factor that depends on all VNodes' gradients."""
+        """Whether gradients are clipped by their global norm, so that each update waits for the gradients of all VNodes."""
         return self.clip_norm > 0 and self.clip_scope == "network"
 
     @property
     def clips_vnode(self) -> bool:
-        """Whether every VNode has its own factor, which only depends on its gradient."""
+        """Whether each VNode's gradient is clipped by its own norm."""
         return self.clip_norm > 0 and self.clip_scope == "vnode"
 
     def forward_version(self, step: int) -> int:
-        """The version of the weights that forward and backward of ``step`` use: after step - 1 - D, or the initial ones."""
+        """Returns the number of updates in the weights that the forward and backward pass of ``step`` use: step - 1 - delay, at least 0."""
         return max(step - 1 - self.delay, 0)
 
     def check_delay(self) -> None:
@@ -360,15 +359,12 @@ class Recipe(RecipeOptions):
             raise _wrong("delay", "1 needs gradient_bits 8 or 16, because only contributors gain by it")
 
     def needs(self, chosen: Collection[str] = ()) -> tuple[str, ...]:
-        """Names of :data:`FEATURES` that a PNode must have to train by this recipe.
-
-        ``chosen``: the optimizers that nodes of the network choose for themselves.
-        """
+        """Returns the :data:`FEATURES` that a PNode needs for this recipe. ``chosen``: the optimizers that single nodes choose."""
         return tuple(name for name, needed in FEATURES.items() if needed(self, {self.optimizer.kind, *chosen}))
 
     def recorded(self, chosen: Collection[str]) -> Recipe:
-        """This recipe as the record of a session has it, without a choice for Muon where nothing uses that: PNodes of the
-        first release can read it then. ``chosen`` as in :meth:`needs`."""
+        """Returns the recipe to store in the record: without ``muon_dtype`` if nothing uses Muon, so that PNodes of the first version can
+        read it. ``chosen``: as in :meth:`needs`."""
         if "muon" in {self.optimizer.kind, *chosen}:
             return self
         return replace(self, optimizer=replace(self.optimizer, muon_dtype=_before(Optimizer)["muon_dtype"]))
@@ -381,7 +377,7 @@ class Recipe(RecipeOptions):
 
     @staticmethod
     def from_json(data: dict[str, Any]) -> Recipe:
-        """Raises :class:`UsageError` on unknown keys or values out of range."""
+        """Parses a stored or requested recipe. Raises :class:`UsageError` for unknown keys or values out of range."""
         values = dict(data)
         try:
             optimizer = dict(values.pop("optimizer", {}))
@@ -422,14 +418,14 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
 }
-"""What PNodes of the first release cannot do, by name, and whether a recipe needs it, given all optimizers that are used.
+"""Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use.
 
-Nothing of such a session is placed on a PNode that has not announced the name. A PNode announces all that its code has here.
+A session is only placed on PNodes that have announced the features that it needs. A PNode announces all that its code lists here.
 """
 
 
 def _json(choices: Any) -> dict[str, Any]:
-    """A recipe or a part of it."""
+    """Serializes a recipe, optimizer or schedule, without the added fields that have their ``before`` value."""
     values = ((part, getattr(choices, part.name)) for part in fields(choices))
     return {
         part.name: _json(value) if is_dataclass(value) else value
@@ -439,12 +435,12 @@ def _json(choices: Any) -> dict[str, Any]:
 
 
 def _before(kind: type) -> dict[str, Any]:
-    """What a recipe or a part of it means where it lacks the fields that were :func:`added`."""
+    """Returns the values that the added fields of a recipe, optimizer or schedule have when they are absent."""
     return {part.name: part.metadata["before"] for part in fields(kind) if "before" in part.metadata}
 
 
 def check_sampling_seed(seed: int) -> None:
-    """Raises :class:`UsageError` if the text of this seed cannot be requested."""
+    """Raises :class:`UsageError` if a seed for sampling text is out of range."""
     least, most = SAMPLING_SEEDS
     if not least <= seed <= most:
         raise _wrong("seed", f"must be from {least} to {most}, found {_shown(seed)}")
@@ -473,7 +469,7 @@ def _either(names: Collection[str]) -> str:
 
 
 def _are_pairs(value: object) -> bool:
-    """Whether it is a tuple of pairs of texts, sorted by the first ones, which differ."""
+    """Whether the value is a tuple of pairs of non-empty strings, sorted by their first elements, which are unique."""
     if type(value) is not tuple or not all(type(pair) is tuple and len(pair) == 2 for pair in value):
         return False
     if not all(type(name) is str and name for pair in value for name in pair):
@@ -483,7 +479,7 @@ def _are_pairs(value: object) -> bool:
 
 
 def _finite(value: object) -> bool:
-    """An integer or a float (no bool, no text) that is finite as a float."""
+    """Whether the value is an integer or a float (no bool) that is finite as a float."""
     try:
         return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
     except OverflowError:
@@ -499,10 +495,9 @@ def _shown(value: object) -> str:
 
 
 def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
-    """The factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)).
+    """Returns the clipping factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)), or 1.0 if ``clip_norm`` is 0.
 
-    ``grad_squares`` in the order of ``nodes``, or one VNode's own; the left fold in float64 is part of the arithmetic.
-    1.0 where ``clip_norm`` is 0.
+    ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64 determines the bits.
     """
     total = 0.0
     for value in grad_squares:
@@ -511,10 +506,7 @@ def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
 
 
 def root_mean_square(squares: Sequence[float], elements: int) -> float:
-    """Root mean square of an activation in a step. ``squares``: sums per microbatch, in order; ``elements``: total number.
-
-    It is a left fold in float64, like :func:`step_loss`.
-    """
+    """Returns the root mean square of an activation from its sums of squares per microbatch, added left to right in float64."""
     total = 0.0
     for square in squares:
         total += square
@@ -522,10 +514,9 @@ def root_mean_square(squares: Sequence[float], elements: int) -> float:
 
 
 def step_loss(losses: Sequence[Sequence[float]], weights: Sequence[float]) -> float:
-    """The step's loss from the losses of each cost (its microbatches in order) and the costs' weights.
+    """Returns the loss of a step from the losses of each cost (its microbatches in order) and the costs' weights.
 
-    Sum over costs, in the definition's order, of weight * the left fold over microbatches, in float64: part of the
-    arithmetic, as :func:`grad_scale` is.
+    The order determines the bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order.
     """
     total = 0.0
     for microbatches, weight in zip(losses, weights, strict=True):

@@ -20,7 +20,7 @@ from dcnr.session.rows import RowOrder
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InitialCheckpoint:
-    """The commit with a session's initial weights. Manifest and objects were copied, so the source may be deleted."""
+    """The checkpoint with a session's initial weights. Its manifest and objects were copied, so the source session may be deleted."""
 
     session: SessionId
     step: int
@@ -29,10 +29,8 @@ class InitialCheckpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """``groups`` are the kernel groups (lists of VNode ids).
-
-    ``catalogue`` and ``node_types`` say which node types compute it (:mod:`dcnr.model.compatibility`).
-    """
+    """Everything that a session was created with: model, dataset, recipe and initial weights. ``groups`` are the kernel groups (lists of
+    VNode ids); ``catalogue`` and ``node_types`` identify the node types that it needs (:mod:`dcnr.model.compatibility`)."""
 
     network: NetworkId
     network_name: str
@@ -40,25 +38,25 @@ class Record:
     tokenizer: str
     """sha256 of the dataset's tokenizer, empty for column datasets."""
     context: int
-    """Length of a row of a text dataset, 0 for column datasets."""
+    """Sequence length in tokens for a text dataset, 0 for a dataset of columns."""
     rows_train: int
     rows_validation: int
     valid_targets_per_row: int
-    """Valid targets per row. Text: its context. Columns: 0 = all elements of the targets. Both: -1 = counted row by row."""
+    """Targets per example that count in the loss. Text: ``context``. Columns: 0 = all elements. Both: -1 = counted for each example."""
     recipe: Recipe
     groups: tuple[tuple[str, ...], ...]
     catalogue: str
     created_unix_s: float
     nonce: str
     rewrites: tuple[str, ...] = ()
-    """Changes by :mod:`dcnr.model.rewrite` before training; ``network`` is the network as written."""
+    """Names of the rewrites (:mod:`dcnr.model.rewrite`) that are applied before training; ``network`` is the model as written."""
     init: InitialCheckpoint | None = None
-    """``None``: the initial weights follow from the recipe's seed."""
+    """Source of the initial weights; ``None`` = they follow from the recipe's seed."""
     format: int = 1
     node_types: tuple[str, ...] = ()
-    """Written only where there are any: the first release, which lacks the field, can read the others."""
+    """Node types that a PNode must announce for this session. Omitted if empty, so that the first version of DCNR can read the record."""
     name: str = ""
-    """Chosen by the user, and accepted in place of the id. Written only if there is one."""
+    """The user's name for the session, accepted in place of the id. Omitted if empty."""
 
     def to_bytes(self) -> bytes:
         added: dict[str, Any] = {"node_types": list(self.node_types)} if self.node_types else {}
@@ -87,22 +85,21 @@ class Record:
         )
 
     def unnamed(self) -> Record:
-        """The same for peers that need no name, and whose version may not know the field."""
+        """Returns the record without its name, for peers that need none and whose version may not know the field."""
         return replace(self, name="") if self.name else self
 
     @property
     def id(self) -> SessionId:
-        """First 32 characters of a sha256 of everything except the time, so that a repeated request, even to two
-        orchestrators, creates one session."""
+        """The session id: 32 hex digits of a sha256 of all fields but the time, so that creation is idempotent across orchestrators."""
         return SessionId(hashlib.sha256(replace(self, created_unix_s=0.0).to_bytes()).hexdigest()[:32])
 
     def computed(self, network: Network, rewrites: Collection[str] = TRAINING) -> Network:
-        """``network`` as this session computes it: after those of its rewrites that are in ``rewrites``, with its columns."""
+        """Returns the model as this session computes it: with its columns, and after those of its rewrites that are in ``rewrites``."""
         return reading(rewritten(network, [name for name in self.rewrites if name in rewrites]), self.recipe.columns)
 
     @property
     def order(self) -> RowOrder:
-        """The order of its training rows. Raises :class:`ProtocolError` if there are none."""
+        """The shuffled order of the training examples. Raises :class:`ProtocolError` if there are none."""
         if not isinstance(self.rows_train, int) or self.rows_train < 1:
             raise ProtocolError(f"the record has {self.rows_train!r} rows for training, expected at least 1")
         recipe = self.recipe
@@ -155,6 +152,6 @@ def check_name(name: str) -> None:
 
 
 def ambiguous(name: str, sessions: Sequence[str]) -> str:
-    """Why a name that several sessions have is refused."""
+    """Returns the error message for a name that several sessions have."""
     ids = ", ".join(session[:12] for session in sessions)
     return f"{len(sessions)} sessions have the name {name!r}: use one of their ids, {ids}"

@@ -31,12 +31,12 @@ FORMAT = 1
 CURRENT = "current"
 """A name for the release that was promoted last."""
 VALIDATION = "validation"
-"""In the origin of a release: see :attr:`Release.origin`."""
+"""Key in :attr:`Release.origin` of the validation loss that two operators have computed."""
 TOKENIZER_CONFIG = "tokenizer_config"
-"""In :attr:`Release.generation`: the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields, but
-passes this key on."""
+"""Key in :attr:`Release.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
+but passes this key on."""
 SAME_IDS = "same_ids"
-"""In :data:`TOKENIZER_CONFIG`: the hashes of tokenizer files with the same token ids, whose datasets fit the release, too."""
+"""Key in :data:`TOKENIZER_CONFIG` of the hashes of tokenizer files with the same token ids, whose datasets also fit the release."""
 _SOURCE = "release-"
 TEMPLATE_CHARACTERS = 100_000
 """Longest chat template. Lists of releases contain all of them."""
@@ -53,7 +53,7 @@ def weights_key(sha256: Sha256) -> str:
 
 
 def shared_key(key: str) -> str:
-    """Where the object of a session is, if that began with a release and so has the object in common with it; '' for other objects."""
+    """Returns the key under which a release would hold this object of a session that began with it; '' for keys of other kinds."""
     match key.split("/"):
         case ["sessions", _, "objects", name]:
             return f"{WEIGHTS}{name}"
@@ -71,7 +71,7 @@ def entry_key(number: int) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WeightsObject:
-    """The object with a VNode's weights. Their dtype may be smaller than that of the model, if nothing is lost."""
+    """Reference to the stored weights of one VNode of a release. Their dtype may be smaller than the model's, if that is lossless."""
 
     sha256: Sha256
     size_bytes: int
@@ -79,30 +79,29 @@ class WeightsObject:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release:
-    """See the module's docstring."""
+    """A named, immutable model with its weights, tokenizer and generation defaults, independent of any session."""
 
     name: str
     network: NetworkId
     network_name: str
     weights: Mapping[VNodeId, WeightsObject]
-    """Of every VNode with parameters, in the model as it is trained (after ``rewrites``)."""
+    """The weights of every VNode with parameters, in the model as it is trained (after ``rewrites``)."""
     rewrites: tuple[str, ...] = ()
     tokenizer: TokenizerRef | None = None
     dataset: DatasetId = DatasetId("")
-    """On which it was trained here. It knows the labels of classes."""
+    """The dataset on which the release was trained in this network, which has its class labels."""
     columns: Pairs = ()
-    """What its inputs and targets read there."""
+    """The columns of ``dataset`` that the model's inputs and targets read."""
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Defaults for generated text, with the names of Hugging Face's ``generation_config.json``, and :data:`TOKENIZER_CONFIG`."""
     licence: str = ""
-    """Its identifier, as in ``apache-2.0``; '' = not known."""
+    """License identifier, as in ``apache-2.0``; '' = not known."""
     origin: Mapping[str, str | int] = field(default_factory=dict)
-    """Where the weights come from: ``hub`` (a name) and ``revision``, ``folder``, or ``session`` and ``step``; ``base`` is the release
-    with which that session began, and ``validation`` the loss that two operators have computed, in thousandths."""
+    """Provenance of the weights: ``hub`` (a name) and ``revision``, ``folder``, or ``session`` and ``step``. ``base`` is the release with
+    which that session began, and ``validation`` the loss that two operators have computed, in thousandths."""
 
     def __repr__(self) -> str:
-        """Short: a release has a hash for each of its VNodes."""
         return f"<release {self.name!r} of model {self.network_name!r}, {self.size_bytes / (1 << 20):,.1f} MiB>"
 
     def to_bytes(self) -> bytes:
@@ -132,7 +131,7 @@ class Release:
 
     @property
     def reads(self) -> str:
-        """The sha256 of its tokenizer; '' = it reads no text, or nobody knows how."""
+        """The sha256 of the release's tokenizer; '' = the model reads no text, or its tokenizer is unknown."""
         return "" if self.tokenizer is None else self.tokenizer.sha256
 
     @property
@@ -146,12 +145,12 @@ class Release:
 
     @property
     def source(self) -> InitialCheckpoint:
-        """What the record of a session says that begins with these weights."""
+        """The ``init`` in the record of a session that begins with this release's weights."""
         return InitialCheckpoint(session=SessionId(f"{_SOURCE}{self.id}"), step=0, manifest=self.manifest.sha256)
 
     @staticmethod
     def from_bytes(data: bytes) -> Release:
-        """Raises :class:`ProtocolError` unless :meth:`to_bytes` would write exactly these bytes."""
+        """Parses a release. Raises :class:`ProtocolError` unless :meth:`to_bytes` would write exactly these bytes."""
         try:
             value = json.loads(data)
             if value.pop("format") != FORMAT:
@@ -174,7 +173,7 @@ class Release:
 
 
 def _wrong(release: Release) -> str:
-    """The first part with an impossible value; '' = there is none."""
+    """Returns the name of the first field with an invalid value, or ''."""
     texts = ("name", "network", "network_name", "dataset", "chat_template", "licence")
     tokenizer, weights = release.tokenizer, release.weights.values()
     possible = {
@@ -192,23 +191,23 @@ def _wrong(release: Release) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseInfo:
-    """A release, and what a network does with it."""
+    """A release with its status in a network: whether it is promoted, and which sessions began with it."""
 
     release: Release
     id: str
     added_unix_s: float
     promoted: bool
-    """Whether it is the current one of its model."""
+    """Whether this is the current release of its model."""
     current: bool
-    """Whether it was promoted last, of all."""
+    """Whether this is the most recently promoted release of all models."""
     used_by: tuple[str, ...]
-    """Ids of the sessions that began with it."""
+    """Ids of the sessions that began with this release's weights."""
     model_name: str = ""
     """The name under which its model was imported; '' = it was not imported."""
 
     @property
     def shown_model(self) -> str:
-        """The name by which people know its model."""
+        """The display name of the release's model."""
         return self.model_name or self.release.network_name
 
     def __repr__(self) -> str:
@@ -217,7 +216,7 @@ class ReleaseInfo:
 
 
 def tokenizer_of(definition: Definition, sha256: str) -> TokenizerRef:
-    """A tokenizer of which only the hash is known. Its tokens are smaller than the vocabulary of the model that reads them."""
+    """Returns a reference to a tokenizer of which only the hash is known, with the model's vocabulary size as the bound of its tokens."""
     sizes = [integer(node.config, "vocab_size") for node in definition.nodes if node.type == "embedder"]
     return TokenizerRef(kind="file", sha256=Sha256(sha256), vocab=max(sizes, default=0))
 
@@ -229,7 +228,7 @@ def release_in(source: InitialCheckpoint | None) -> str:
 
 
 def shown_source(source: InitialCheckpoint, release_name: str) -> str:
-    """The initial weights of a session in words. ``release_name`` is '' if it is not known."""
+    """Describes the source of a session's initial weights for users. ``release_name`` is '' if it is not known."""
     if id := release_in(source):
         return f"release {release_name or id[:12]}"
     return f"session {source.session[:12]} at step {source.step}"
@@ -245,15 +244,15 @@ def check_release_name(name: str) -> None:
 
 
 class Releases:
-    """All releases of a store, from its entries, which are added in their order.
+    """The releases of a store, as they result from replaying its release log.
 
-    An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and
-    ``model``, a name) or ``rollback`` (with ``model``, and ``release``, which is left).
+    An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
+    name) or ``rollback`` (with ``model``, and ``release``, which is left).
     """
 
     def __init__(self) -> None:
         self.known: dict[str, float] = {}
-        """Ids, the oldest first, with the time (Unix, in seconds) at which each was added."""
+        """Ids of the existing releases, the oldest first, with the Unix time in seconds at which each was added."""
         self.promoted: dict[str, list[str]] = {}
         """The promoted releases of each model, the current one last. The model that was promoted last, or rolled back, is the last."""
         self.deleted: set[str] = set()
@@ -264,7 +263,7 @@ class Releases:
         return next((releases[-1] for releases in reversed(self.promoted.values())), "")
 
     def take(self, data: bytes) -> None:
-        """Add the next entry. What cannot apply any more changes nothing: two orchestrators may have written at the same time."""
+        """Applies the next log entry. One that no longer applies is ignored, because two orchestrators may have written concurrently."""
         try:
             value = json.loads(data)
             do, release, model = value["do"], value.get("release", ""), value.get("model", "")

@@ -1,7 +1,7 @@
-"""Computes which row of the dataset is row r of step t. It is a pure function, so no order has to be stored.
+"""The deterministic data shuffle: which example ("row") of the dataset is at each position of each batch. No order has to be stored.
 
-Each data epoch is a pseudo-random permutation of 0..N-1: a four-round Feistel network over the next even
-power of two, walked until it falls inside (Black and Rogaway, 2002).
+Each data epoch is a pseudo-random permutation of 0..N-1: a four-round Feistel network over the next even power of two, with cycle walking
+(Black and Rogaway, 2002).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def permuted(index: int, total: int, seed: int, data_epoch: int) -> int:
 
 
 def dataset_row(position: int, total: int, seed: int) -> int:
-    """Row of the dataset at ``position`` = (step - 1) * batch_size + row, counted across data epochs."""
+    """Returns the index of the example at ``position`` = (step - 1) * batch_size + index in the batch, counted across data epochs."""
     data_epoch, index = divmod(position, total)
     return permuted(index, total, seed, data_epoch)
 
@@ -34,28 +34,28 @@ def dataset_row(position: int, total: int, seed: int) -> int:
 def microbatch_rows(
     *, step: int, microbatch: int, batch_size: int, rows: int, total: int, seed: int
 ) -> tuple[int, ...]:
-    """Rows of one microbatch, in their order in the batch."""
+    """Returns the dataset indexes of the examples of one microbatch, in their order in the batch."""
     first = (step - 1) * batch_size + microbatch * rows
     return tuple(dataset_row(first + r, total, seed) for r in range(rows))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowOrder:
-    """The rows of a session from ``position`` on, which counts as in :func:`dataset_row`."""
+    """A cursor in the shuffled order of a session's examples. ``position`` counts as in :func:`dataset_row`."""
 
     total: int
     seed: int
     batch_size: int
     rows: int
-    """Of a microbatch."""
+    """Examples per microbatch."""
     steps: int
     position: int = 0
 
     def after(self, step: int, microbatch: int) -> RowOrder:
-        """The rows after those of a microbatch."""
+        """Returns a cursor at the first example after the given microbatch."""
         return replace(self, position=(step - 1) * self.batch_size + (microbatch + 1) * self.rows)
 
     def following(self, count: int) -> tuple[int, ...]:
-        """The next rows, at most ``count``."""
+        """Returns the dataset indexes of the next examples, at most ``count``."""
         last = min(self.position + count, self.steps * self.batch_size)
         return tuple(dataset_row(position, self.total, self.seed) for position in range(self.position, last))

@@ -1,4 +1,4 @@
-"""Into how many slices the sums and updates of a session with contributors are cut, and how many bytes they take on a line."""
+"""The number of shards of gradient sums and weight updates in data-parallel training, and their expected size on the wire."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Final
 from dcnr.model.network import Network
 
 SHARDS_MOST: Final = 32
-"""Of one sum, one update, or the complete weights."""
+"""Maximum number of shards of one gradient sum, one update, or the complete weights."""
 _SAVED_BITS: Final = 3.6
-"""By how many bits the code of one gradient or change is shorter than ``gradient_bits``, for each value."""
+"""Bits per value that compression saves on a quantized gradient or update, compared with ``gradient_bits``."""
 _DOUBLING_BITS: Final = 1.05
-"""What each doubling of the microbatches in a sum adds. Both are fitted to a small GPT with a tied embedding, early in its training, when
-gradients are alike. Independent ones would add half a bit."""
+"""Bits per value that each doubling of the microbatches in a sum adds. This and :data:`_SAVED_BITS` are fitted to a small GPT with a tied
+embedding, early in its training, when gradients are alike. Independent ones would add half a bit."""
 
 
 def trained_values(network: Network) -> int:
@@ -23,15 +23,15 @@ def trained_values(network: Network) -> int:
 
 
 def shard_count(values: int, slice_values: int) -> int:
-    """Number of slices with at most ``slice_values`` values each. Large models have larger slices instead of more."""
+    """Returns the number of shards with at most ``slice_values`` values each. Large models have larger shards instead of more."""
     return max(min(-(-values // slice_values), SHARDS_MOST), 1)
 
 
 def sum_bytes(values: int, bits: int, microbatches: int) -> int:
-    """Expected size of all slices of a sum of this many microbatches. ``bits``: the ``gradient_bits`` of the recipe."""
+    """Returns the expected size of all shards of a gradient sum over this many microbatches. ``bits``: the recipe's ``gradient_bits``."""
     return math.ceil(values * (bits - _SAVED_BITS + _DOUBLING_BITS * math.log2(max(microbatches, 1))) / 8)
 
 
 def update_bytes(values: int, bits: int) -> int:
-    """Expected size of all slices of an update."""
+    """Returns the expected size of all shards of a weight update."""
     return math.ceil(values * (bits - _SAVED_BITS) / 8)

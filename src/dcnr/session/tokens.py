@@ -20,22 +20,22 @@ def _mac(secret: bytes, scope: str, expiry_ms: int) -> str:
 
 
 def writing(session: SessionId, peer: PeerId) -> str:
-    """The scope of a token with which only this PNode writes."""
+    """Returns the scope of an access token with which only this PNode may write the session's objects."""
     return f"objects/{session}/write/{peer}"
 
 
 def writer(token: str) -> PeerId:
-    """The PNode to which a valid token for writing was given; '' = it is not known."""
+    """Returns the PNode to which a valid write token was issued; '' = not known."""
     return PeerId(token.partition("|")[0].partition("/write/")[2])
 
 
 EXPIRED = "data token has expired"
 TOKEN_CHARACTERS = 500
-"""Length of the longest token. A scope is an object's key, an expiry a number of milliseconds."""
+"""Maximum length of an access token, whose scope is an object's key and whose expiry is a number of milliseconds."""
 
 
 def mint(secret: bytes, scope: str, expires_at_s: float) -> str:
-    """A token for ``scope``. ``secret``: 16 to 64 bytes."""
+    """Creates an access token for ``scope``. ``secret`` has 16 to 64 bytes."""
     expiry_ms = int(expires_at_s * 1000)
     return f"{scope}|{expiry_ms}|{_mac(secret, scope, expiry_ms)}"
 

@@ -1,1 +1,1 @@
-"""What the page of a gateway shows of a network. All of it is JSON without null, and has a bounded size."""
+"""The data behind a gateway's dashboard. All of it is JSON without null, and has a bounded size."""

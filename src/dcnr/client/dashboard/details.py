@@ -1,4 +1,4 @@
-"""What the page asks for when a view is opened: the VNodes of a model, datasets, and samples of them."""
+"""The details that the dashboard loads on demand: the VNodes of a model, datasets, and samples of them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SAMPLES, SAMPLE_TOKENS, SAMPLE_COLUMNS, SAMPLE_VALUES = 4, 120, 8, 6
 
 
 def vnodes(definition: Definition, record: Record) -> dict[str, Any]:
-    """As the session computes them, in their order."""
+    """Returns the dashboard's table of a model's VNodes, as the session computes them and in their order."""
     network = record.computed(analyse(definition))
     rows = [
         {
@@ -48,7 +48,7 @@ def dataset(id: str, manifest: Manifest) -> dict[str, Any]:
 
 
 async def samples(client: Requests, manifest: Manifest) -> dict[str, Any]:
-    """Texts or rows from the first shard, evenly spread. There are none of rows that stay on another server."""
+    """Returns sample texts or rows, evenly spread over a dataset's first shard. Remote tables have no samples."""
     if manifest.origin is not None or not manifest.train.count:
         return {"columns": [], "rows": []}
     kept = manifest.kept

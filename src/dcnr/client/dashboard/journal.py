@@ -1,4 +1,4 @@
-"""The newest events in words, and the losses of machines with what has followed from each."""
+"""The dashboard's list of recent events, and its incidents: each loss of a machine with the recovery that followed."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ from dcnr.session.notices import Level
 INCIDENTS = 5
 TEXT_CHARACTERS = 600
 _TOO_MANY = frozenset({e.StepDone.kind, e.VNodeMoved.kind})
-"""The curve and the incidents show them."""
+"""Kinds of events that are too frequent for the list. The loss curve and the incidents show them."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Incident:
-    """A machine that had work is gone."""
+    """The loss of a machine that had work, and the progress of the recovery."""
 
     peer: str
     unix_s: float
     reason: str
     session: str = ""
-    """That is recovering."""
+    """Id of the session that is still recovering from the loss; '' = none."""
     moved: Counter[str] = field(default_factory=Counter)
-    """Numbers of its VNodes by their new hosts."""
+    """Number of the lost machine's VNodes that each new host has received."""
     replayed: int = 0
     seconds: float = 0.0
     exact: bool = True
     regained: bool = False
-    """The interrupted step is done."""
+    """Whether the interrupted step has been completed."""
     outcome: str = ""
-    """'' = the session is recovering."""
+    """Sentence that reports the outcome; '' while the session is recovering."""
     settled: bool = False
-    """The session goes on."""
+    """Whether the recovery is over."""
     name: str = ""
-    """The orchestrator may forget it."""
+    """Display name of the lost machine, kept here because the orchestrator may forget it."""
 
     def sentences(self, names: Names) -> Iterator[str]:
         if self.moved:
@@ -52,23 +52,23 @@ class _Incident:
 
 
 class Journal:
-    """See the module's docstring."""
+    """Collects the dashboard's recent events and incidents from event streams, without duplicates."""
 
     def __init__(self, limits: Limits) -> None:
         most, self._limits = limits.page_events, limits
         self._taken: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
-        """Recent events by the hash of their content and their period of time, each with its source, sequence number and time."""
+        """Source, sequence number and time of recent events, by content hash and time bucket, for deduplication."""
         self._numbers = count(1)
         self._new: tuple[deque[tuple[int, EventRecord, str, str]], ...] = (
             deque(maxlen=most // 2),
             deque(maxlen=most // 2),
         )
-        """Details and others, until the names of their PNodes are known."""
+        """Events of the level ``detail``, and all others, that wait for the names of their PNodes."""
         self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
     def take(self, record: EventRecord, event: e.SessionEvent, source: str, contributors: Collection[str]) -> None:
-        """``source``: the orchestrator that has emitted the event. ``contributors``: the PNodes that have lately computed microbatches,
+        """Adds an event that the orchestrator ``source`` has emitted. ``contributors``: the PNodes that have lately computed microbatches,
         which older orchestrators do not say in their events."""
         if record.kind != e.StepDone.kind and self._is_repeated(record, source):
             return
@@ -112,7 +112,7 @@ class Journal:
         return found
 
     def events(self, names: Names) -> dict[str, Any]:
-        """By their numbers."""
+        """Returns the rows of the event list, keyed by a running number."""
         for new, rows in zip(self._new, self._rows, strict=True):
             while new:
                 number, record, level, text = new.popleft()
@@ -121,7 +121,7 @@ class Journal:
         return {key: row for rows in self._rows for key, row in rows}
 
     def incidents(self, names: Names) -> list[dict[str, Any]]:
-        """The newest one first."""
+        """Returns the incidents as JSON data, the newest first."""
         for one in self._incidents:
             one.name = one.name or names.of(one.peer[:12])
         return [
@@ -138,7 +138,7 @@ class Journal:
 
 
 def _follow(incident: _Incident, event: e.SessionEvent) -> None:
-    """An event of the session that has lost the machine. That nothing was lost is only said when the interrupted step is done."""
+    """Updates an incident with an event of its session. It only reports that nothing was lost once the interrupted step is done."""
     match event:
         case e.VNodeMoved() if event.source == incident.peer != event.target:
             incident.moved[event.target] += 1

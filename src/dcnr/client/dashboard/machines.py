@@ -1,4 +1,4 @@
-"""A PNode as the page shows it: what it has, and what it does or why it waits."""
+"""A PNode's row in the dashboard: its resources, and what it does or why it waits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dcnr.protocol import messages as m
 
 
 def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit | None) -> dict[str, Any]:
-    """Its texts may contain ids of other PNodes."""
+    """Returns a PNode's row for the dashboard. Its texts may still contain ids of other PNodes."""
     offered = info.capabilities
     state, doing, why = _activity(info, runs)
     found = {
@@ -40,7 +40,7 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
 
 
 def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, str, str]:
-    """Its state in a word, what it does, and why."""
+    """Returns a PNode's state in one word, a description of its activity, and the reason."""
     if info.excluded:
         return "excluded", "Excluded", "The community accepts no connection from it."
     if info.quarantine:

@@ -1,4 +1,4 @@
-"""A session as the page shows it: its figures, its loss curve, its speed and its placement."""
+"""A session's entry in the dashboard: its progress, loss curve, throughput and placement."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from dcnr.session.release import shown_source
 
 
 class Curve:
-    """Values by step, as at most ``most`` points. Each is the mean of the same number of steps."""
+    """A curve of values by step, downsampled to at most ``most`` points that each average the same number of steps."""
 
     def __init__(self, most: int) -> None:
         self._most, self._width = most, 1
         self._sums: dict[int, tuple[float, float, int]] = {}
-        """Of steps and of values, and their number."""
+        """Per bucket: the sum of its steps, the sum of its values, and their count."""
 
     def add(self, step: int, value: float) -> None:
         self._include((step - 1) // self._width, (step, value, 1))
@@ -42,8 +42,7 @@ class Curve:
 
 
 class SparseCurve:
-    """Values by step that may arrive in any order and repeatedly, as at most ``most`` points. Of too many, the last one of each range of
-    steps is kept."""
+    """A curve of at most ``most`` points whose values may arrive in any order and repeatedly. Downsampling keeps each bucket's last one."""
 
     def __init__(self, most: int) -> None:
         self._most, self._width = most, 1
@@ -63,24 +62,24 @@ class SparseCurve:
 
 
 class WatchedRun:
-    """See the module's docstring. ``points``: of a curve."""
+    """The dashboard's state of one session, built from its events. ``points``: the most points of a curve."""
 
     def __init__(self, info: m.SessionInfo, points: int) -> None:
         self.info = info
         self.seen = 0
-        """The newest step of the curve."""
+        """Newest step in the loss curve."""
         self.complete = False
         """Whether the session's own stream has reached its end, and so has brought all evaluations."""
         self.why: Mapping[str, str] = {}
-        """By PNode, the reason of the placement."""
+        """The reason for the placement on each PNode."""
         self.full = ""
-        """Why the store takes no checkpoint."""
+        """Reason why the store refuses checkpoints; '' = it accepts them."""
         self.record: Record | None = None
-        """``None`` = it is of a later version."""
+        """The session's record; ``None`` if a later version has written it."""
         with suppress(DCNRError):
             self.record = Record.from_bytes(info.record)
         self._old = info.step
-        """Its own stream has no times of the steps up to this one."""
+        """Last step before watching began. The session's stream replays the steps up to it without their real times."""
         self._losses, self._validations = Curve(points), SparseCurve(points)
         self._done: deque[tuple[int, float, int]] = deque(maxlen=SPEED_STEPS + 1)
         """The newest steps, with their times and their numbers of ``unit``."""
@@ -96,7 +95,7 @@ class WatchedRun:
         return self.seen >= min(self.info.step, self.info.committed_step) if self.ongoing else self.complete
 
     def take(self, event: SessionEvent, unix_s: float, *, logged: bool) -> None:
-        """An event of the orchestrator's log, which may be old, or of the session's own stream, which has every step."""
+        """Applies an event: a possibly old one of the orchestrator's event log (``logged``), or one of the session's stream of all steps."""
         self.complete &= logged  # The stream continues, so the session was resumed.
         match event:
             case StepDone():
@@ -119,7 +118,7 @@ class WatchedRun:
                 self.complete |= not logged
 
     def speed(self) -> dict[str, float]:
-        """Empty if it is unknown."""
+        """Returns the throughput and the remaining time, or nothing if they are unknown."""
         if self.info.state != "running" or len(self._done) < 2:
             return {}
         (first, begun_s, _), (last, ended_s, count) = self._done[0], self._done[-1]

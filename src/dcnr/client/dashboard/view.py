@@ -1,4 +1,4 @@
-"""Joins what an orchestrator has answered and what has happened to the state of the page."""
+"""Combines an orchestrator's replies and events into the state of the dashboard."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HERE = ("working", "waiting", "silent")
 
 
 class DashboardState:
-    """See the module's docstring. It does not ask anybody."""
+    """Builds the dashboard's JSON state from the replies and events that it is given. It does no I/O."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
@@ -29,13 +29,13 @@ class DashboardState:
         self.releases: Sequence[ReleaseInfo] = ()
         self.credits: dict[str, m.Credit] = {}
         self.datasets: dict[str, str] = {}
-        """The names of those of the runs."""
+        """Names of the shown sessions' datasets, by id."""
         self._journal = Journal(limits)
         self._colours: dict[str, int] = {}
         self._contributors: set[str] = set()
 
     def sessions(self, infos: Sequence[m.SessionInfo]) -> None:
-        """All that there are, the newest one last."""
+        """Updates the shown sessions from the list of all sessions, which has the newest one last."""
         runs: dict[str, WatchedRun] = {}
         for age, info in enumerate(reversed(infos)):
             if age < self._limits.page_sessions or info.state not in ENDED_STATES:
@@ -44,7 +44,7 @@ class DashboardState:
         self.runs = runs
 
     def take(self, record: m.EventRecord, *, logged: bool, source: str) -> None:
-        """See :meth:`WatchedRun.take`. ``source``: the orchestrator that has emitted the event; '' = it is not for the journal."""
+        """Passes an event to its session (:meth:`WatchedRun.take`) and, if ``source`` names its orchestrator, to the journal."""
         event = parse(record.kind, record.data)
         if record.session in self.runs:
             self.runs[record.session].take(event, record.unix_s, logged=logged)
@@ -108,7 +108,7 @@ class DashboardState:
         return found
 
     def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
-        """What somebody has to look at."""
+        """Yields a message for each problem that needs a person's attention."""
         for age, run in enumerate(self.runs.values()):
             info, name = run.info, run.info.name or run.info.shown_model
             if info.state == "waiting":
@@ -121,7 +121,7 @@ class DashboardState:
             yield "No machine takes work: `dcnr join` or `dcnr pnode` adds one."
 
     def _talk(self) -> Iterator[dict[str, Any]]:
-        """The models that read text, those of sessions first. ``chat``: it has a chat template; others continue a text."""
+        """Yields the text models for the chat panel, sessions first. ``chat``: it has a chat template; the others only complete text."""
         chats = {info.id: bool(info.release.chat_template) for info in self.releases}
         for id, run in self.runs.items():
             if (record := run.record) is not None and record.tokenizer and run.info.committed_step:

@@ -1,4 +1,4 @@
-"""Asks a network for what its page shows, as long as somebody looks. All viewers share the questions."""
+"""Polls a network for the dashboard's state while there are viewers, who all share the same requests."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from dcnr.session.record import Record
 logger = logging.getLogger(__name__)
 
 RARELY = 5
-"""Releases and credit are asked for in every so many rounds."""
+"""Number of polling rounds between two requests for releases and credit."""
 LINGER = 30
-"""Rounds without a viewer after which everything is forgotten. A page that is loaded again need not wait for all curves."""
+"""Polling rounds without a viewer after which the state is dropped. Until then, a reloaded dashboard need not wait for all curves."""
 PUBLIC = ("totals", "unix_s")
-"""The parts of the state that need no key."""
+"""The parts of the dashboard's state that are shown without an API key."""
 
 
 class DashboardFeed:
-    """Implements :class:`dcnr.gateway.ports.Watched`. Use it as an asynchronous context manager."""
+    """Polls the network and streams the dashboard's state to all viewers. Use it as an asynchronous context manager."""
 
     def __init__(self, client: Requests) -> None:
         self._client, self._limits = client, client.limits
@@ -42,11 +42,11 @@ class DashboardFeed:
         self._ended = False
         self._watching: asyncio.Task[None] | None = None
         self._streams: dict[str, asyncio.Task[None]] = {}
-        """That of the event log under '', and those of sessions."""
+        """The tasks that read event streams: that of the orchestrator's event log under '', and each session's under its id."""
         self._view = DashboardState(self._limits)
         self._orchestrator: m.Descriptor | None = None
         self._sequences: dict[str, tuple[Incarnation, int]] = {}
-        """By orchestrator, its start and the sequence number of the newest event that was read from its log."""
+        """Per orchestrator, its incarnation and the sequence number of the newest event that was read from its log."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -58,7 +58,7 @@ class DashboardFeed:
             await asyncio.wait({self._watching})
 
     def end(self) -> None:
-        """End the states of all viewers."""
+        """End the state streams of all viewers."""
         self._ended = True
         self._changed.set()
 
@@ -85,7 +85,7 @@ class DashboardFeed:
         changed.set()
 
     def _over(self, task: asyncio.Task[None]) -> None:
-        """Viewers connect again."""
+        """Ends the viewers' streams when the polling task has ended, so that they reconnect."""
         _log_failure(task)
         if task is self._watching:
             self._publish({})
@@ -124,8 +124,7 @@ class DashboardFeed:
                     await self._heard.wait()
 
     async def _patiently(self, *, everything: bool) -> dict[str, Any]:
-        """Viewers hear that it takes long, but the questions stay open: a slow line needs the time, and so does the client to turn from
-        an orchestrator that hangs to another one."""
+        """Polls once without a deadline, and tells viewers if that takes long: a slow connection needs the time, and so does a failover."""
         asking = asyncio.create_task(self._ask(everything=everything))
         try:
             while not (await asyncio.wait({asking}, timeout=self._limits.http_silence_s))[0]:
@@ -216,6 +215,6 @@ class DashboardFeed:
 
 
 def _log_failure(task: asyncio.Task[None]) -> None:
-    """Errors of the network are shown on the page, and what has failed is begun again."""
+    """Logs an unexpected exception of a task. Errors of the network appear in the dashboard instead, and the task is restarted."""
     if not task.cancelled() and (error := task.exception()) is not None and not isinstance(error, DCNRError):
         logger.error("watching the network has failed", exc_info=error)
