@@ -1,5 +1,7 @@
-"""Decisions that need several answers, as coroutines. No event loop runs them: each answer lets them go on at once, in the call of
-``handle`` that brought it. So they are deterministic, and an exception in them ends the process like one in ``handle``.
+"""Flows: coroutines for those decisions of a state machine that wait for several events.
+
+No event loop runs them: each result resumes its flow inside the call of ``handle`` that brought it. So they are deterministic, and an
+exception in a flow ends the process like one in ``handle``.
 """
 
 from __future__ import annotations
@@ -12,8 +14,10 @@ T = TypeVar("T")
 
 
 class Asked(Generic[T]):
-    """A question; ``ask`` gets the function that takes the answer. The first answer counts, so there may be several sources. An
-    exception in ``ask`` does not reach the flow."""
+    """The awaitable of a flow, similar to a future. ``ask`` starts the operation and is given the callback that takes its result.
+
+    The first result counts, so there may be several sources. An exception in ``ask`` does not reach the flow.
+    """
 
     def __init__(self, ask: Callable[[Callable[[T], None]], None]) -> None:
         self.ask = ask
@@ -23,18 +27,18 @@ class Asked(Generic[T]):
 
 
 class Sleep(Asked[None]):
-    """The answer comes with time."""
+    """An awaitable that a timer completes."""
 
 
 Flow: TypeAlias = Coroutine[Asked[Any], Any, T]
 
 
 class NoAnswer(Exception):
-    """Ends the flow in which it is raised, because the answer that it needs will never come. Nobody gets its result."""
+    """Silently ends the flow in which it is raised, because the result that it awaits will never come. Its caller gets no result."""
 
 
 class _FirstAnswer:
-    """Takes the first answer: at once, or when nobody waits for it on the stack any more."""
+    """Callback that records the first result of an awaitable, and resumes the flow if that result arrives asynchronously."""
 
     def __init__(self, later: Callable[[Any], None]) -> None:
         self._later = later
@@ -49,32 +53,31 @@ class _FirstAnswer:
             self._later(answer)
 
     def wait(self) -> bool:
-        """Whether the answer has yet to come."""
+        """Switches to asynchronous delivery. Returns whether the result is still outstanding."""
         self._at_once = False
         return not self.answers
 
 
 class Flows:
-    """Flows that stop together, for example when their session has ended or has another owner."""
+    """A cancellation scope: flows that stop together, for example when their session has ended or has another owner."""
 
     def __init__(self, beside: Flows | None = None) -> None:
-        """``beside``: :attr:`everywhere` also lists the flows of that object."""
+        """Creates a scope that shares the registry :attr:`everywhere` with the scope ``beside``."""
         self._running: dict[Flow[Any], None] = {}
         self.everywhere: dict[Flow[Any], None] = {} if beside is None else beside.everywhere
-        """Those of all objects that belong together. The simulator looks there for flows that never end."""
+        """Running flows of all related scopes. The simulator searches it for flows that never end."""
 
     def start(self, flow: Flow[T], then: Callable[[T], None] = lambda result: None) -> None:
-        """Run ``flow`` up to its first question, and on with every answer. ``then`` gets its result."""
+        """Runs ``flow`` to its first ``await``, and resumes it with every result. ``then`` gets its return value."""
         self._running[flow] = self.everywhere[flow] = None
         self._resume(flow, None, then)
 
     def run(self, flow: Flow[T]) -> Asked[T]:
-        """The result of ``flow``, which goes on here even if who waits for it is stopped."""
+        """Returns an awaitable that runs ``flow`` in this scope, so that it continues even if the awaiting flow is stopped."""
         return Asked(partial(self.start, flow))
 
     def stop(self) -> None:
-        """End every flow at its question: answers that still come have no effect. One that is just running, because it has called
-        this itself, ends at its next question."""
+        """Cancels all flows; late results are ignored. A flow that calls this itself ends at its next ``await``."""
         running, self._running = self._running, {}
         for flow in running:
             del self.everywhere[flow]
@@ -105,12 +108,12 @@ class Flows:
             answer = reply.answers[0]
 
     def _forget(self, flow: Flow[Any]) -> bool:
-        """Whether it has ended by itself, not by :meth:`stop`."""
+        """Unregisters a flow. Returns whether it has ended by itself, not by :meth:`stop`."""
         self.everywhere.pop(flow, None)
         return flow in self._running and self._running.pop(flow) is None
 
     def together(self, flows: Iterable[Flow[object]]) -> Asked[None]:
-        """Run flows beside each other until all have ended."""
+        """Runs flows concurrently until all have ended, like ``asyncio.gather``."""
 
         def ask(then: Callable[[None], None]) -> None:
             waiting = 1

@@ -1,12 +1,9 @@
-"""The interface between decision code (machines) and the code that acts (drivers).
+"""The sans-IO interface between state machines, which decide, and drivers, which act.
 
-A *machine* is plain Python without its own I/O, clock or randomness. It receives what happened
-(:class:`Event`) and when, and returns what to do (:class:`Effect`). The driver performs effects and
-reports their completion as events. Effects are not ordered, except :class:`Compute` on one worker and
-:class:`Send` within one priority class of one link. An action that must follow X is returned in response to X's
-completion event.
-
-Tensors never enter a machine, only :class:`TensorRef`.
+A state machine is plain Python without I/O, clock or randomness. It receives an :class:`Event` and the time, and returns what to do
+(:class:`Effect`). The driver performs effects and reports their completion as events. Effects are not ordered, except :class:`Compute` on
+one worker and :class:`Send` within one priority class of one connection. An action that must follow X is returned in response to X's
+completion event. Tensors never enter a state machine, only :class:`TensorRef`.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ Handle = NewType("Handle", int)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TensorRef:
-    """A tensor in the driver's table. ``digest`` (sha256) only exists for tensors that cross a link."""
+    """Reference to a tensor in the driver's table. ``digest`` (sha256) exists only for tensors that cross the network."""
 
     handle: Handle
     shape: tuple[int, ...]
@@ -34,24 +31,24 @@ class TensorRef:
 
 
 class Event:
-    """Something that happened."""
+    """Base class of the inputs of a state machine: messages, completed effects, timers."""
 
     __slots__ = ()
 
 
 class Effect:
-    """Something to do."""
+    """Base class of the outputs of a state machine: I/O or computation for the driver to perform."""
 
     __slots__ = ()
 
 
 class Machine(Protocol):
-    """See the module's docstring. An exception in ``handle`` ends the process."""
+    """A deterministic state machine that maps events to effects. An exception in ``handle`` ends the process."""
 
     def handle(self, now: Instant, event: Event) -> list[Effect]: ...
 
     def deadline(self) -> Instant | None:
-        """When to call the machine with :class:`Tick`; ``None`` = it only waits for events."""
+        """Returns the time at which the driver must deliver :class:`Tick`; ``None`` = no timer is set."""
         ...
 
 
@@ -60,15 +57,15 @@ class Machine(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tick(Event):
-    """The deadline has passed."""
+    """Timer event: the time that :meth:`Machine.deadline` returned has come."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkUp(Event):
-    """A link is open and its handshake done. ``role`` is ``"orchestrator"`` or ``"pnode"``.
+    """A connection to a peer is open and its handshake is done. ``role`` is ``"orchestrator"`` or ``"pnode"``.
 
-    ``address``: where the peer was dialled. If it has dialled this one, it is the first that it names, in a community only if it is
-    certainly its own, otherwise ''.
+    ``address`` is the dialed address. For an inbound connection it is the first address that the peer advertises (in a community only if it
+    is certainly the peer's own, otherwise '').
     """
 
     peer: PeerId
@@ -81,9 +78,9 @@ class LinkUp(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkDown(Event):
-    """The link was closed, or could not be opened. The last frames that were sent on it may be lost.
+    """A connection was closed, or could not be opened. The last frames that were sent on it may be lost.
 
-    ``address``: the address that did not answer, if its peer is unknown.
+    ``address`` is the address that did not answer, if its peer is unknown.
     """
 
     peer: PeerId
@@ -93,7 +90,7 @@ class LinkDown(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Knocked(Event):
-    """Answers :class:`Knock`. ``refused``: no program listens at any of the addresses, so the peer's process is dead."""
+    """Result of a :class:`Knock` probe. ``refused``: nothing listens at any of the addresses, so the peer's process is dead."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -130,16 +127,16 @@ class Computed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerActive(Event):
-    """The compute thread is still at the same task as a moment ago, and has used CPU time since."""
+    """Sign of progress: the compute thread is still running the same task, and has used CPU time since the last check."""
 
 
 HUNG = "the worker process hung"
-"""The beginning of the reason in :class:`ComputeFailed` and :class:`Served` if the process was killed because it hung."""
+"""Prefix of the reason in :class:`ComputeFailed` and :class:`Served` if the worker process was killed because it hung."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComputeFailed(Event):
-    """``vnode``: the VNode that failed, if it is known."""
+    """A compute task has failed or was canceled. ``vnode`` is the VNode that failed, if it is known."""
 
     task: int
     reason: str
@@ -148,14 +145,14 @@ class ComputeFailed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddressesChanged(Event):
-    """Others reach this PNode at these addresses."""
+    """The addresses at which other peers can reach this PNode have changed."""
 
     addresses: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """What a machine lends to the leader of its group. ``gflops``: of all threads."""
+    """The resources that a group machine lends to the leader of its group. ``gflops`` is the total of all its threads."""
 
     address: str
     memory_bytes: int
@@ -165,14 +162,14 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupChanged(Event):
-    """These are the members of the group that this PNode leads."""
+    """The set of machines in the group that this PNode leads has changed."""
 
     members: tuple[Member, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pause(Event):
-    """The volunteer wants the PNode to hand over what it hosts and to take nothing new, or to go on."""
+    """The volunteer has paused the PNode (``on``), which then hands over its work and accepts none, or has resumed it."""
 
     on: bool
 
@@ -189,10 +186,9 @@ class Shutdown(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Send(Effect):
-    """Queue a message on the link to ``peer``. Without a link it is dropped (``LinkDown`` has already reported that).
+    """Queue a message on the connection to ``peer``. Without one it is dropped (``LinkDown`` has already reported that).
 
-    A :class:`~dcnr.protocol.messages.TensorFrame` travels in chunks that control messages overtake. The
-    driver holds its own reference to the tensor as long as it needs the bytes.
+    A ``TensorFrame`` travels in chunks that control messages overtake. The driver holds its own reference to the tensor meanwhile.
     """
 
     peer: PeerId
@@ -201,7 +197,7 @@ class Send(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dial(Effect):
-    """Open a link. Ends in ``LinkUp`` or ``LinkDown``."""
+    """Open a connection to a peer. Ends in ``LinkUp`` or ``LinkDown``."""
 
     peer: PeerId
     addresses: tuple[str, ...]
@@ -209,8 +205,7 @@ class Dial(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Knock(Effect):
-    """Try to connect to a peer on this machine. Ends in ``Knocked``. ``addresses``: loopback addresses. ``hostname``: name of the
-    peer's machine, because they may belong to another one."""
+    """Probe the loopback ``addresses`` of a peer, if ``hostname`` shows that it runs on this machine. Ends in ``Knocked``."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -220,7 +215,7 @@ class Knock(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Close(Effect):
-    """Close the link to a peer, or give up opening one. ``LinkDown`` follows."""
+    """Close the connection to a peer, or give up opening one. ``LinkDown`` follows."""
 
     peer: PeerId
     reason: str
@@ -252,7 +247,7 @@ class Persist(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Release(Effect):
-    """Release one reference of each handle."""
+    """Decrement the reference count of each handle in the driver's table of tensors, states and bytes."""
 
     handles: tuple[Handle, ...]
 
@@ -274,16 +269,12 @@ class Exit(Effect):
     reason: str
 
 
-# --- a PNode's transfers: objects and rows, by reference and token -----------------------------------------
+# --- a PNode's transfers: objects and examples, by reference and token -------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Download(Effect):
-    """Get a state object from the home, if it is there and its hash is right, else from ``peer``'s data service.
-
-    ``address``: of a PNode that has the object, or several separated by commas, which is tried once; '' = that of an orchestrator, which is tried until
-    the deadline.
-    """
+    """Load a state object into memory: from the home if it is there with the right hash, else from ``peer``. Ends in ``Downloaded``."""
 
     id: int
     peer: PeerId
@@ -296,7 +287,7 @@ class Download(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Downloaded(Event):
-    """``handle`` holds the object's bytes; ``local`` = it came from the home."""
+    """A :class:`Download` has finished. ``handle`` holds the object's bytes; ``local`` = it came from the home."""
 
     id: int
     handle: Handle
@@ -305,7 +296,7 @@ class Downloaded(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Obtain(Effect):
-    """The same, but into the home, where the process that needs it finds it. Ends in :class:`Kept`."""
+    """Download an object into the home, where the worker process that needs it can read it. Ends in :class:`Kept`."""
 
     id: int
     peer: PeerId
@@ -318,7 +309,7 @@ class Obtain(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Keep(Effect):
-    """Hash a state object and write it to the home. Takes over the reference of ``handle``.
+    """Hash a state object and write it to the home; ends in ``Kept``. Takes over the reference of ``handle``.
 
     The write need not survive a power failure, because the store or another PNode will also have the object.
     """
@@ -337,10 +328,9 @@ class Kept(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upload(Effect):
-    """Upload a stored snapshot, or a retained tensor, to ``peer``'s data service. Succeeds if the object already exists.
+    """Upload a snapshot or a retained tensor from the home to ``peer``. Succeeds if the object already exists there.
 
-    ``address``: of a PNode, or several separated by commas, which is only tried again after progress; '' = that of an orchestrator, which is tried until the
-    deadline.
+    An upload to a PNode is retried only after it has made progress.
     """
 
     id: int
@@ -354,7 +344,7 @@ class Upload(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopUpload(Effect):
-    """End an :class:`Upload` or :class:`Obtain` that is not needed any more. Its event or ``TransferFailed`` still follows."""
+    """Cancel an :class:`Upload` or :class:`Obtain`. Its completion event or ``TransferFailed`` still follows."""
 
     id: int
 
@@ -366,7 +356,7 @@ class Uploaded(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Discard(Effect):
-    """Delete every snapshot of the session except ``keep``; ``guarded``: the snapshots kept for other PNodes."""
+    """Delete the session's snapshots in the home, except ``keep``. ``guarded``: delete among the replicas held for other PNodes."""
 
     session: SessionId
     keep: tuple[Sha256, ...]
@@ -375,23 +365,23 @@ class Discard(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delete(Effect):
-    """Delete these objects of the session. What is written meanwhile stays, other than with :class:`Discard`."""
+    """Delete the named objects of a session from the home. Unlike :class:`Discard`, it spares objects that are written meanwhile."""
 
     session: SessionId
     objects: tuple[Sha256, ...]
     own: bool = False
-    """Only those of this PNode: it may keep the same ones for others."""
+    """Delete only this PNode's own copies, not the replicas of the same objects that it holds for others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScanHome(Effect):
-    """List what the home holds; ends in :class:`HomeScanned`."""
+    """List the contents of the PNode's home folder; ends in :class:`HomeScanned`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HomeScanned(Event):
     sessions: Mapping[SessionId, float] = field(default_factory=dict)
-    """Names under which the home has states or retained tensors, with the seconds since these last changed."""
+    """Sessions of which the home has states or retained tensors, each with the seconds since these last changed."""
     weights: tuple[Sha256, ...] = ()
     """Weight files that are cached for inference."""
     shards: tuple[Sha256, ...] = ()
@@ -409,7 +399,7 @@ class Evict(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit(Effect):
-    """Let PNodes with ``token`` store states of the session here and read them; '' = end all access."""
+    """Let PNodes with ``token`` write and read the session's objects in this PNode's snapshot store; '' = revoke all access."""
 
     session: SessionId
     token: str
@@ -417,10 +407,9 @@ class Admit(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fetch(Effect):
-    """Get rows from ``peer``'s data service (``ref`` a :class:`~dcnr.protocol.messages.RowsRef`), or make tensors of
-    inline values (``ref`` a tuple of :class:`~dcnr.protocol.messages.InlineTensor`).
+    """Fetch examples from ``peer``'s data service (``ref`` is a ``RowsRef``), or make tensors of inline values (``InlineTensor``).
 
-    ``order``: the rows that will be needed after these, a :class:`~dcnr.session.rows.RowOrder`; ``None`` = not known.
+    ``order`` is a :class:`~dcnr.session.rows.RowOrder` of the examples that follow, for prefetching; ``None`` = unknown.
     """
 
     id: int
@@ -431,7 +420,7 @@ class Fetch(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fetched(Event):
-    """One tensor of shape [rows, ...] per column of the reference, in its order."""
+    """A fetch has finished, with one tensor of shape [examples, ...] per requested column, in the requested order."""
 
     id: int
     tensors: tuple[TensorRef, ...]
@@ -439,7 +428,7 @@ class Fetched(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransferFailed(Event):
-    """A Download, Keep, Upload or Fetch failed after the adapter's own retries."""
+    """A Download, Keep, Upload or Fetch failed after the I/O code's own retries."""
 
     id: int
     reason: str
@@ -450,8 +439,7 @@ TransferEvent = Downloaded | Fetched | Kept | Uploaded | TransferFailed
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retain(Effect):
-    """Write a tensor to the home, so that it can be compared with what an auditor computes. It is read before any later effect.
-    Nothing depends on its success."""
+    """Save a tensor in the home, for comparison with an auditor's result. Best effort; the tensor is read before any later effect."""
 
     session: SessionId
     step: int
@@ -468,8 +456,7 @@ class Settle(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchRetained(Effect):
-    """Read tensors that another PNode has retained, or with an empty ``peer`` this one; ends in ``Fetched``. ``tensors`` have no
-    handles yet."""
+    """Fetch tensors that ``peer`` ('' = this PNode) has retained for audits; ends in ``Fetched``. ``tensors`` have no handles yet."""
 
     id: int
     peer: PeerId
@@ -484,30 +471,32 @@ class FetchRetained(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Serve(Effect):
-    """Get the weights of a model (a :class:`~dcnr.protocol.messages.ServeModel`) from ``peer``'s data service, or from the home, and start a
-    process that answers questions to it. ``Served`` reports what becomes of it. Nobody may ask before :class:`Permit`."""
+    """Start an inference worker process for a model (a ``ServeModel`` message), with weights from the home or ``peer``'s data service.
+
+    ``Served`` reports its state. It accepts no request before :class:`Permit`.
+    """
 
     model: Any
     peer: PeerId
     cache_bytes: int
-    """For keys and values."""
+    """Size of the KV cache."""
     part: int = 0
-    """Which one of a split model."""
+    """Index of this PNode's pipeline stage, if the model is split over several PNodes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Permit(Effect):
-    """Let those ask a model who have one of these tokens."""
+    """Set the access tokens with which clients may send inference requests to a replica."""
 
     serving: str
     tokens: tuple[str, ...]
     read: str = ""
-    """While the weights are loaded: the newest token with which their data service gives them. That of :class:`Serve` may have expired."""
+    """Newest token for downloading the weights while they load, because the token in :class:`Serve` may have expired."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PassPart(Effect):
-    """Pass a :class:`~dcnr.protocol.messages.PartData` of ``peer`` on to its process."""
+    """Forward a ``PartData`` message from another pipeline stage of a split model to the local inference worker process."""
 
     peer: PeerId
     message: Any
@@ -515,24 +504,24 @@ class PassPart(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrawAgain(Effect):
-    """Draw the tokens of another PNode's answer again; ends in ``DrawnAgain``."""
+    """Audit another PNode's completion by sampling its tokens again; ends in ``DrawnAgain``."""
 
     peer: PeerId
-    """The orchestrator that wants to know them."""
+    """The orchestrator that requested the audit."""
     receipt: bytes
-    """See :class:`~dcnr.protocol.messages.AuditAnswer`."""
+    """Signed receipt of the audited completion, as in the ``AuditAnswer`` message."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DrawnAgain(Event):
     peer: PeerId
     message: Any
-    """For the orchestrator: an :class:`~dcnr.protocol.messages.AnswerAudited`."""
+    """The ``AnswerAudited`` message with the audit's result, to be sent to the orchestrator."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopServing(Effect):
-    """Refuse new questions, and end the process when the running answers are complete, or after ``patience_s``."""
+    """Drain a replica: refuse new requests, and end its process when the running ones are complete, or after ``patience_s``."""
 
     serving: str
     patience_s: float
@@ -540,8 +529,10 @@ class StopServing(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Served(Event):
-    """``state``: ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end. The other
-    fields are those of :class:`~dcnr.protocol.messages.ServingState`."""
+    """Status report of an inference worker process, with the fields of the ``ServingState`` message.
+
+    ``state`` is ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end.
+    """
 
     serving: str
     state: str
@@ -559,7 +550,7 @@ class Served(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreCreate(Effect):
-    """Create an object, without replacing one. Ends in ``StoreCreated``, ``StoreTaken`` or ``StoreFailed`` (unknown outcome)."""
+    """Create a store object if it does not exist. Ends in ``StoreCreated``, ``StoreTaken`` or ``StoreFailed`` (unknown outcome)."""
 
     id: int
     key: str
@@ -573,7 +564,7 @@ class StoreCreated(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreTaken(Event):
-    """The object exists; ``data`` are its bytes."""
+    """A :class:`StoreCreate` found that the object already exists; ``data`` is its content."""
 
     id: int
     data: bytes
@@ -581,7 +572,7 @@ class StoreTaken(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreFailed(Event):
-    """The outcome is unknown, or the store is unavailable."""
+    """A store operation has failed: its outcome is unknown, or the store is unavailable."""
 
     id: int
     reason: str
@@ -597,14 +588,14 @@ class StoreSpace(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HintWritten(Event):
-    """The outcome of a :class:`StoreHint`, which shows whether the store accepts writes. ``reason``: why it failed; '' = it did not."""
+    """Outcome of a :class:`StoreHint` (such as a lease renewal), which shows whether the store accepts writes. ``reason`` '' = success."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitCopied(Event):
-    """The commit of a step is being copied to the mirror, and should not be dropped meanwhile; 0 = none is."""
+    """The checkpoint of ``step`` is being copied to the mirror, and should not be deleted meanwhile; 0 = no copy is running."""
 
     session: SessionId
     step: int
@@ -612,13 +603,12 @@ class CommitCopied(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreContinued(Event):
-    """The mirror has become a store, so this one must not be written."""
+    """The mirror has been promoted to be the store, so this store must not be written any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectRefused(Event):
-    """The data service has refused an object of a session, because its bytes have another hash or size than the PNode has said that
-    uploads it."""
+    """The data service has refused an upload, because its hash or size differs from what the uploading PNode declared."""
 
     session: SessionId
     peer: PeerId
@@ -627,7 +617,7 @@ class ObjectRefused(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreGet(Effect):
-    """Read an object. Ends in ``StoreGot`` (``data`` is ``None`` if it does not exist) or ``StoreFailed``."""
+    """Read an object from the store. Ends in ``StoreGot`` (``data`` is ``None`` if it does not exist) or ``StoreFailed``."""
 
     id: int
     key: str
@@ -641,7 +631,7 @@ class StoreGot(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreList(Effect):
-    """List names with a prefix, ascending. New names may be missing. Ends in ``StoreListed`` or ``StoreFailed``."""
+    """List the store's keys with a prefix, ascending. New keys may be missing. Ends in ``StoreListed`` or ``StoreFailed``."""
 
     id: int
     prefix: str
@@ -671,7 +661,7 @@ class StoreCopy(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreChecked(Event):
-    """``damaged``: keys of missing objects and of objects with a wrong hash, each with the reason."""
+    """Result of a :class:`StoreCheck` or :class:`StoreCopy`. ``damaged`` maps keys of missing or corrupt objects to the reason."""
 
     id: int
     damaged: Mapping[str, str]
@@ -679,8 +669,7 @@ class StoreChecked(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreWeights(Effect):
-    """Copy the weights in a state object, without the optimizer's tensors, into the object of releases that has them. Ends in
-    ``StoredWeights`` or ``StoreFailed``."""
+    """Copy the weights of a state object, without optimizer state, into a release's object. Ends in ``StoredWeights`` or ``StoreFailed``."""
 
     id: int
     source: str
@@ -688,7 +677,7 @@ class StoreWeights(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredWeights(Event):
-    """``damaged``: why the source cannot be used; '' = the copy is stored."""
+    """Result of :class:`StoreWeights`. ``damaged`` says why the source cannot be used; '' = the copy is stored."""
 
     id: int
     sha256: Sha256
@@ -698,24 +687,24 @@ class StoredWeights(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreDelete(Effect):
-    """Delete objects; missing ones are ignored. No event follows: a deletion may be repeated later."""
+    """Delete objects from the store; missing ones are ignored. No event follows: a deletion may be repeated later."""
 
     keys: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreHint(Effect):
-    """Overwrite a hint (``log/HEAD``, ``beat``). Nothing depends on its success."""
+    """Overwrite a mutable store object: the log's head pointer (``log/HEAD``) or the owner's lease (``beat``). Best effort."""
 
     key: str
     data: bytes
     reported: bool = False
-    """Whether the write ends in :class:`HintWritten`. Hints that wait for the same key are written, and reported, as one."""
+    """Whether the write ends in :class:`HintWritten`. Queued writes to the same key are coalesced, and reported once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan(Effect):
-    """Solve a placement problem outside the loop; ends in ``Planned``."""
+    """Solve a placement problem outside the event loop; ends in ``Planned``."""
 
     id: int
     problem: Any
@@ -723,7 +712,7 @@ class Plan(Effect):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Planned(Event):
-    """``answer`` is a :class:`~dcnr.orchestrator.placement.problem.Placement`, or the problem's refusal as a string."""
+    """Result of :class:`Plan`: a :class:`~dcnr.orchestrator.placement.problem.Placement`, or a string that says why there is none."""
 
     id: int
     answer: Any
@@ -747,7 +736,7 @@ class RequestGone(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Respond(Effect):
-    """``message`` is a reply dataclass, or a :class:`~dcnr.protocol.messages.Refusal`. ``last`` closes a stream."""
+    """Answer a client's :class:`Request` with a reply dataclass or a ``Refusal``. ``last`` closes a stream."""
 
     id: int
     message: Any

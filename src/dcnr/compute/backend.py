@@ -19,16 +19,16 @@ DTYPES: dict[str, torch.dtype] = {
     "bool": torch.bool,
     "uint8": torch.uint8,
 }
-"""The names of dtypes on the wire and in networks."""
+"""Torch dtypes by their names in the protocol and in model files."""
 
 NAMES: dict[torch.dtype, str] = {dtype: name for name, dtype in DTYPES.items()}
 
 _SUM_CHUNK = 1 << 16
-"""Elements converted to float64 at once: stays in the cache, eight times faster than whole tensors (measured)."""
+"""Number of elements converted to float64 at once. A chunk stays in the cache, which is eight times faster (measured)."""
 
 
 class TorchBackend:
-    """Stateless."""
+    """Allocates torch tensors and exposes their bytes, for code that must not import torch. Stateless."""
 
     def empty(self, shape: tuple[int, ...], dtype: str) -> Tensor:
         """A fresh, aligned, contiguous, uninitialised tensor. Raises :class:`ComputeError` for an unknown dtype."""
@@ -42,7 +42,7 @@ class TorchBackend:
 
 
 def view(tensor: Tensor) -> memoryview:
-    """See :meth:`TorchBackend.view`. The view keeps the tensor's memory alive."""
+    """Returns a writable view of a contiguous tensor's bytes, without a copy. The view keeps the tensor's memory alive."""
     assert tensor.is_contiguous(), "only contiguous tensors have a byte view"
     array = tensor.detach().reshape(-1).view(torch.uint8).numpy()
     data: memoryview = array.data
@@ -50,9 +50,9 @@ def view(tensor: Tensor) -> memoryview:
 
 
 def canonical(tensor: Tensor) -> Tensor:
-    """The same values, contiguous from storage offset 0. Every kernel group gets tensors in this form, for every placement.
+    """Returns the tensor contiguous from storage offset 0, the layout that every kernel group gets in every placement.
 
-    With strided or shifted inputs, kernels use other code, which changes bits (measured). Axes of length 1 get the same strides
+    With strided or shifted inputs, kernels use other code, which changes bits (measured). The strides of axes of length 1 are normalized
     too, because libraries check them. A tensor that is already canonical is not copied.
     """
     plain = tensor.storage_offset() == 0 and tensor.is_contiguous()
@@ -63,10 +63,7 @@ def canonical(tensor: Tensor) -> Tensor:
 
 
 def sum_of_squares(tensors: Iterable[Tensor]) -> float:
-    """Sum of squares of all elements in float64: over all tensors in their order, always row-major.
-
-    The clipping factor depends on it, so its order is part of the arithmetic.
-    """
+    """Returns the float64 sum of squares of all elements, in tensor order and row-major: the clipping factor depends on that order."""
     total = 0.0
     wide = torch.empty(_SUM_CHUNK, dtype=torch.float64)
     for tensor in tensors:

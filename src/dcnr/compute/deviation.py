@@ -1,4 +1,4 @@
-"""How far two results of the same computation are from each other, which two machines have rounded differently."""
+"""Measures the rounding differences between two machines' results of the same computation."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _CHUNK = 1 << 20
 
 @np.errstate(invalid="ignore", over="ignore")
 def deviation(ours: Tensor, theirs: Tensor) -> Deviation:
-    """Of ``theirs`` from ``ours``. Whole numbers are equal, or their error is infinite, as it is for values that are not finite.
+    """Returns the relative L2 error of ``theirs``, infinite for unequal integers or non-finite values, and a sketch of the difference.
 
-    The sketch is that of Charikar, Chen and Farach-Colton (2002): every element is added to one of a few sums, with a random sign.
+    The count sketch (Charikar, Chen and Farach-Colton, 2002) adds every element to one of a few sums, with a random sign.
     """
     sketch = np.zeros(SKETCH)
     norm = difference = 0.0

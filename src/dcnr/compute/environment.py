@@ -1,10 +1,7 @@
-"""Settings that must be made before torch is imported, because they change bits or speed.
+"""Settings that must be made before torch is imported, because they change bits or speed. Only :func:`prepare` imports torch.
 
-The number of threads decides how sums are split, so it is part of the numeric class. OpenMP and MKL read it once, at their
-import. Therefore this module only imports torch inside :func:`prepare`.
-
-Portable settings hold every library to the code that it has for AVX2, whatever else the CPU can do and whoever made it.
-They are read at import, too.
+The thread count decides how sums are split, so it is part of the numeric class; OpenMP and MKL read it once, at import. The portable
+settings, also read at import, pin every library to its AVX2 code, whatever the CPU's vendor and further instruction sets.
 """
 
 from __future__ import annotations
@@ -19,12 +16,12 @@ from typing import Final
 from dcnr.errors import Unavailable, UsageError
 
 INSTALL_TORCH: Final = "pip install 'torch>=2.13' --index-url https://download.pytorch.org/whl/cpu"
-"""For messages: the CPU build. Without the index, pip installs one with CUDA on Linux, which is several times as large."""
+"""Command, for error messages, that installs torch's CPU build. Without the index, pip installs the far larger CUDA build on Linux."""
 
 _PORTABLE: Final = {
     "ATEN_CPU_CAPABILITY": "avx2",
     "ONEDNN_MAX_CPU_ISA": "AVX2",
-    # For what is left of MKL. On CPUs of other vendors than Intel it takes its automatic choice instead.
+    # For the remaining uses of MKL, which ignores this on CPUs of other vendors than Intel.
     "MKL_CBWR": "AVX2,STRICT",
     # Haswell was the first CPU with AVX2. OpenBLAS takes the same code for AMD's Zen.
     "OPENBLAS_CORETYPE": "Haswell",
@@ -39,20 +36,18 @@ _M_ARENA_MAX = -8
 
 
 def variables(threads: int, portable: bool = False) -> dict[str, str]:
-    """What must stand in the environment of a process that computes, before it imports numpy or torch."""
+    """Returns the environment variables that a computing process needs before it imports numpy or torch."""
     count = str(threads)
     found = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
     return found | _PORTABLE | {"OPENBLAS_NUM_THREADS": count} if portable else found
 
 
 def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> None:
-    """Set the number of threads for all kernels of this process, and import torch.
+    """Sets the thread count and deterministic mode for all kernels of this process, and imports torch.
 
-    ``portable``: compute with kernels that are meant to give the same bits on every x86 CPU from AVX2 on. Call it once,
-    before anything else imports torch (``portable``: or numpy); a second call must ask for the same, unless this process was ``forked``
-    from one that had imported torch, and has computed nothing yet. Raises
-    :class:`~dcnr.errors.UsageError` if torch already runs with other settings, or the CPU lacks AVX2, and
-    :class:`~dcnr.errors.Unavailable` if torch is not installed.
+    ``portable``: use kernels that are meant to give the same bits on every x86 CPU with AVX2. Call it before anything else imports torch
+    (``portable``: or numpy). A second call must ask for the same, unless this process was ``forked`` after the import and has not computed
+    yet. Raises ``UsageError`` if torch runs with other settings or the CPU lacks AVX2, and ``Unavailable`` without torch.
     """
     if threads < 1:
         raise UsageError(f"threads must be at least 1, found {threads}")
@@ -93,7 +88,7 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
 
 @cache
 def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...], float]:
-    """Load torch. Returns the numeric class, its inputs and the speed in GFLOP/s."""
+    """Loads torch, and returns the numeric class, the facts that it hashes, and the speed in GFLOP/s."""
     # Set the number of threads before torch is loaded, because it changes bits.
     prepare(threads, portable=portable)
     from dcnr.compute.numeric_class import measure
@@ -104,7 +99,7 @@ def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...],
 
 
 def _expect_portable(wanted: dict[str, str]) -> None:
-    """Raises :class:`UsageError` where the settings are not to be had, or come too late."""
+    """Raises :class:`UsageError` if the CPU is not x86-64, or if numpy or torch was imported without the portable settings."""
     if platform.machine() not in _X86_64:
         raise UsageError(f"portable kernels are for x86 CPUs with AVX2, found {platform.machine()}")
     loaded = [name for name in ("numpy", "torch") if name in sys.modules]

@@ -46,11 +46,11 @@ from dcnr.trust.bounds import TensorMeasure
 PROGRAMS_MOST = 64
 """Number of compiled segments that are kept. A program is small and fast to create, so the oldest is dropped first."""
 DIRECTION_PARTS = 32
-"""Numbers by which the direction of a tensor is told. More of them find no more."""
+"""Length of the sketch of a tensor's direction for anomaly detection. Longer sketches detect no more."""
 
 
 class TorchExecutor:
-    """Implements :class:`dcnr.runtime.ports.Executor`. Call :func:`~dcnr.compute.environment.prepare` first.
+    """Runs a pipeline stage's tasks (:class:`dcnr.runtime.ports.Executor`). Call :func:`~dcnr.compute.environment.prepare` first.
 
     Every task may raise :class:`~dcnr.errors.ComputeError`; then its partial results are dropped.
     """
@@ -59,14 +59,14 @@ class TorchExecutor:
         self._table = table
         self._programs: dict[tuple[NetworkId, tuple[str, ...], Segment], SegmentProgram] = {}
         self._deferred: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
-        """Those with products that may wait, the oldest first. A VNode that is given up takes its own along."""
+        """Gradient accumulators with deferred matrix multiplications, oldest first. An entry vanishes when its VNode is dropped."""
         self._loaded = False
-        """States were loaded since the last forward."""
+        """Whether states were loaded since the last forward pass."""
         self._idle_s = 0.0
-        """Spent since the last task that told its seconds: between tasks, and by those that tell none."""
+        """Compute time that no result has reported yet: work between tasks, and tasks whose results have no duration."""
 
     def execute(self, task: Any) -> Any:
-        """The result dataclass that belongs to the task's type."""
+        """Runs a task, and returns the result dataclass of its type."""
         match task:
             case Load():
                 return self._load(task)
@@ -150,7 +150,7 @@ class TorchExecutor:
         return BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)
 
     def use_idle_time(self) -> bool:
-        """One product of a weight's gradient. One that torch refuses is left to the task that needs it, which reports it."""
+        """Computes one deferred weight gradient; returns whether there was one. A failure is left to the task that needs the gradient."""
         begun = time.perf_counter()
         while (gradients := next(iter(self._deferred), None)) is not None:
             with suppress(RuntimeError):
@@ -161,7 +161,7 @@ class TorchExecutor:
         return False
 
     def _spent(self, begun: float) -> float:
-        """Seconds since ``begun``, and those between tasks that nobody was told of."""
+        """Returns the seconds since ``begun``, plus the compute time that has not been reported yet."""
         idle_s, self._idle_s = self._idle_s, 0.0
         return time.perf_counter() - begun + idle_s
 
@@ -218,7 +218,7 @@ class TorchExecutor:
 
 
 def put(table: TensorTable, tensors: Sequence[Tensor]) -> tuple[TensorRef, ...]:
-    """Results, with their digests."""
+    """Stores result tensors in the table, and returns their references with sha256 digests."""
     return tuple(
         TensorRef(
             handle=table.put(tensor),
@@ -236,7 +236,7 @@ def _norm(tensor: Tensor) -> float:
 
 
 def _direction(tensor: Tensor) -> tuple[float, ...]:
-    """The sum over the rows, of which every :data:`DIRECTION_PARTS`-th element is added up."""
+    """Sketches a tensor's direction: sums over the examples, then folds the elements into :data:`DIRECTION_PARTS` buckets."""
     total = tensor.sum(0, dtype=torch.float32).flatten()
     padded = torch.nn.functional.pad(total, (0, -len(total) % DIRECTION_PARTS))
     return tuple(padded.view(-1, DIRECTION_PARTS).sum(0).tolist())

@@ -1,4 +1,4 @@
-"""Copies of a tensor for several consumers, with explicit sums and borders, so that placement does not change bits."""
+"""Fan-out of a tensor to several consumers, with a fixed order of gradient sums, so that placement does not change bits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class _FanOut(torch.autograd.Function):
         total: Tensor | None = None
         own = False
         for grad, crosses in zip(grads, ctx.crossing, strict=True):
-            if grad is None:  # This consumer reaches no cost.
+            if grad is None:  # This consumer reaches no loss.
                 continue
             term = canonical(grad) if crosses else grad
             if total is None:

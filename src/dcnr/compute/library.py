@@ -1,6 +1,6 @@
-"""The functions for kernels of the catalogue: torch, and a few that it lacks.
+"""The functions that node types compute with: torch, plus RoPE, seeded dropout and a fused output head with cross entropy.
 
-No function changes its arguments. Only the angles of rotary positions are kept between calls.
+No function changes its arguments. Only the RoPE angles are cached between calls.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from dcnr.model.types import CATALOGUE
 
 
 class TorchLibrary:
-    """Implements :class:`dcnr.model.node_type.Library`."""
+    """The torch implementation of the functions that node types call (:class:`dcnr.model.node_type.Library`)."""
 
     torch: Any = torch
 
     def __init__(self, functional: Any = functional) -> None:
-        """``functional``: :mod:`torch.nn.functional`, or what stands for it."""
+        """``functional`` is :mod:`torch.nn.functional`, or a substitute that defers weight gradients."""
         self.functional = functional
 
     def dtype(self, settings: Settings) -> torch.dtype:
@@ -81,7 +81,7 @@ LIBRARY: Final[Library] = TorchLibrary()
 
 
 def valid_targets(type_name: str, settings: Settings, target: Tensor) -> int:
-    """Number of valid targets of a cost: those that are not ignored, or all elements if none can be."""
+    """Returns the number of targets that count for a loss: those that are not ignored, or all if the loss ignores none."""
     ignored = CATALOGUE[type_name].ignored(settings)
     return target.numel() if ignored is None else int((target != ignored).sum())
 
@@ -91,7 +91,7 @@ _RANKED_AT_ONCE: Final = 1 << 18
 
 
 def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:
-    """See :meth:`dcnr.model.node_type.Library.ranks`."""
+    """Returns the rank of each target among its scores, from 0, for top-k accuracy. Ignored targets get the number of classes."""
     count, classes = scores.shape
     ranks = torch.empty(count, dtype=torch.int64)
     order = torch.arange(classes)
@@ -112,20 +112,19 @@ def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:
     return ranks
 
 
-# --- rotary positions --------------------------------------------------------------------------------------
+# --- rotary position embeddings (RoPE) ---------------------------------------------------------------------
 
 
 _LLAMA3_TURNS: Final = (1.0, 4.0)
 _YARN_TURNS: Final = (1.0, 32.0)
-"""Rotations with fewer turns in the original length than the first number are slow, those with more than the second are fast.
-All published models use these numbers."""
+"""Bounds of RoPE scaling in all published models: frequencies with fewer turns in the original context are low, with more are high."""
 
 
 @functools.lru_cache(maxsize=32)
 def angles(
     length: int, size: int, theta: float, scaling: float, rope_type: str, original_len: int, dtype: torch.dtype
 ) -> tuple[Tensor, Tensor]:
-    """cos and sin [T, 1, size / 2], computed in float64 and rounded once."""
+    """Returns RoPE's cos and sin tables [T, 1, size / 2], computed in float64 and rounded once."""
     powers = torch.arange(0, size, 2, dtype=torch.float64) / size
     places = torch.arange(length, dtype=torch.float64)
     speeds = theta**-powers
@@ -139,7 +138,7 @@ def angles(
 
 
 def _fast(speeds: Tensor, size: int, theta: float, rope_type: str, original_len: int) -> Tensor:
-    """For each rotation 1 if it is fast, 0 if it is slow, and a number between them for those between."""
+    """Returns the ramp of Llama 3 or YaRN scaling: 1 for high frequencies, 0 for low ones, and interpolated in between."""
     if rope_type == "llama3":
         least, most = _LLAMA3_TURNS
         turns = speeds * (original_len / (2.0 * math.pi))
@@ -154,7 +153,7 @@ def _fast(speeds: Tensor, size: int, theta: float, rope_type: str, original_len:
 
 
 class _Rotate(torch.autograd.Function):
-    """Apply rotary positions to [rows, T, heads, size]: element i is rotated with element i + size / 2."""
+    """Applies RoPE to [batch, T, heads, size]: element i is rotated with element i + size / 2."""
 
     @staticmethod
     def forward(ctx: Any, tensor: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
@@ -176,7 +175,7 @@ def _rotated(tensor: Tensor, cos: Tensor, sin: Tensor, direction: float) -> Tens
     return turned
 
 
-# --- a head and its cost in one ----------------------------------------------------------------------------
+# --- fused output head and cross entropy -------------------------------------------------------------------
 
 
 class _HeadCrossEntropy(torch.autograd.Function):
@@ -256,7 +255,7 @@ class _HeadGradients:
         gradient: Tensor,
         needs_weight: bool,
     ) -> None:
-        """``gradient``: that of the sum over all positions."""
+        """``gradient`` is the upstream gradient of the loss summed over all positions."""
         self.gradient = gradient
         self.x = torch.empty_like(x)
         self.weight = torch.zeros_like(weight) if needs_weight else None
@@ -265,7 +264,7 @@ class _HeadGradients:
         self._picked = torch.full((chunk, 1), smoothing - 1.0, dtype=x.dtype)
 
     def add(self, rows: slice, logits: Tensor, lse: Tensor) -> None:
-        """Changes ``logits``, those of ``rows``; ``lse`` are their log-sums."""
+        """Adds the gradients of the positions ``rows``. Overwrites their ``logits``; ``lse`` is their log-sum-exp."""
         x, weight, classes, smoothing, z = self._given
         lse = lse.unsqueeze(1)
         slope = logits.sub_(lse).exp_()

@@ -32,14 +32,13 @@ SCALE = 1.05
 NOISE = 0.1
 """Standard deviation of the noise, relative to each element."""
 CORRUPTION = 0.01
-"""What a stored weight has too much."""
+"""Offset that is added to every weight of a corrupted snapshot."""
 
 
 class MisbehavingExecutor:
-    """Implements :class:`dcnr.runtime.ports.Executor` around an honest one.
+    """Wraps an honest :class:`dcnr.runtime.ports.Executor` and falsifies its results, keeping shapes, dtypes and digests consistent.
 
-    Wrong tensors have the right shape and dtype, and digests of what they contain. Whole numbers stay right: with other ones,
-    such as tokens beyond the vocabulary, tasks of other PNodes would fail.
+    Integer tensors stay correct: wrong ones, such as tokens beyond the vocabulary, would make the tasks of other PNodes fail.
     """
 
     def __init__(self, executor: Executor, table: TensorTable, misbehaviour: Misbehaviour) -> None:
@@ -50,7 +49,7 @@ class MisbehavingExecutor:
         """The right results of the last microbatch, by (whether forward, segment)."""
 
     def execute(self, task: Any) -> Any:
-        """The result dataclass that belongs to the task's type."""
+        """Runs a task, and returns its result, falsified if the misbehavior says so."""
         lie = self._misbehaviour.lie(task)
         if lie is None:
             return self._executor.execute(task)
@@ -88,7 +87,7 @@ class MisbehavingExecutor:
     def _sent(
         self, lie: Lie, of: tuple[bool, int], given: Sequence[Tensor], results: tuple[TensorRef, ...]
     ) -> tuple[TensorRef, ...]:
-        """What is sent in place of ``results``. ``given``: the inputs of the task."""
+        """Returns the falsified tensors that replace ``results``. ``given`` are the inputs of the task."""
         right = self._tensors(results)
         last = self._last.get(of, ())
         if lie.change in (Tampering.COPIED, Tampering.STALE):
@@ -104,7 +103,7 @@ class MisbehavingExecutor:
 
     @contextmanager
     def _put_back(self, states: States) -> Iterator[list[VNodeState]]:
-        """Afterwards, the weights are those from before."""
+        """Context manager that restores the weights of ``states`` on exit."""
         found: list[VNodeState] = [self._table.get(handle) for _, handle in states]
         before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in found]
         try:
@@ -116,7 +115,7 @@ class MisbehavingExecutor:
 
 
 def _wrong(change: Tampering, right: Tensor, others: Sequence[Tensor], generator: torch.Generator) -> Tensor:
-    """``others``: tensors that may take the place of the right one, the best first."""
+    """Returns a falsified version of ``right``. ``others`` are candidate substitutes, the best first."""
     match change:
         case Tampering.ZERO:
             return torch.zeros_like(right)

@@ -20,20 +20,19 @@ from dcnr.model.types import CATALOGUE
 
 
 def to_torch(definition: Definition, seed: int = 0, order: Sequence[str] = ()) -> NetworkModule:
-    """The module of a model, with the initial weights of a session with this seed.
+    """Builds a ``torch.nn.Module`` from a model, with the initial weights of a session with this seed.
 
-    ``order``: names of inputs, in which positional arguments are given; empty = as in the definition. Raises
+    ``order``: the input names that positional arguments stand for; empty = as in the definition. Raises
     :class:`~dcnr.errors.InvalidNetwork`. May run with any number of threads.
     """
     return NetworkModule(definition, seed, order)
 
 
 class NetworkModule(nn.Module):
-    """``state_dict`` has the same keys as a session, ``<node id>.<name>``, with a tied weight once at its holder.
+    """A DCNR model as a torch module. ``state_dict`` has a session's keys, ``<node id>.<name>``, with a tied weight once at its holder.
 
-    ``forward`` takes tensors [rows, ...], in the order of the model's inputs or by their names, and returns its outputs by
-    name, or the tensor itself if there is only one. A model without outputs returns the inputs of its costs, under the
-    costs' names.
+    ``forward`` takes tensors [batch, ...], in the order of the model's inputs or by name, and returns the outputs by name, or the tensor
+    itself if there is only one. A model without outputs returns the inputs of its losses, under the losses' names.
     """
 
     def __init__(self, definition: Definition, seed: int = 0, order: Sequence[str] = ()) -> None:
@@ -50,7 +49,7 @@ class NetworkModule(nn.Module):
                 _descend(self, path)._parameters[name] = parameter
 
     def forward(self, /, *tensors: Tensor, **named: Tensor) -> Tensor | dict[str, Tensor]:
-        """Raises :class:`~dcnr.errors.UsageError` unless each of the model's inputs is given once, as a tensor."""
+        """Runs the model. Raises :class:`~dcnr.errors.UsageError` unless each of its inputs is given once, as a tensor."""
         network, definition = self._network, self._network.definition
         inputs = self._by_name(tensors, named)
         fed = {(entry.node_id, entry.slot_id): inputs[entry.name] for entry in definition.inputs}

@@ -1,7 +1,4 @@
-"""Determines which machines compute the same bits, by computing, not only by version numbers.
-
-Call :func:`~dcnr.compute.environment.prepare` first; the number of threads is part of the class.
-"""
+"""Measures the numeric class, which says which machines compute the same bits, by running kernels as well as by version numbers."""
 
 from __future__ import annotations
 
@@ -23,17 +20,17 @@ from dcnr.compute.philox import normal
 from dcnr.ids import VNodeId
 
 _ROWS, _LENGTH, _DIM, _HEADS, _CLASSES = 2, 128, 256, 4, 512
-"""Sizes that are large enough for the same blocked and vectorised code as in training, and small enough for a second."""
+"""Sizes of the probe model: large enough for the same blocked and vectorized code as in training, and small enough for a second."""
 
 _GFLOPS_SIZE = 512
 _GFLOPS_ROUNDS = 32
 
 
 def measure(threads: int, portable: bool = False) -> tuple[str, tuple[str, ...], float]:
-    """The class's sha256, its inputs (``name=value``), and the measured GFLOP/s in float32.
+    """Returns the numeric class (a sha256), the facts that it hashes (``name=value``), and the float32 GFLOP/s, which it does not hash.
 
-    Takes about a second. The speed is not part of the class. ``portable``: as :func:`~dcnr.compute.environment.prepare` was
-    called; then who made the CPU and what else it can do is no part of it either, only what the kernels give.
+    Takes about a second. Call :func:`~dcnr.compute.environment.prepare` first, with the same arguments. With ``portable``, the CPU's vendor
+    and instruction sets are not part of the class, only the results of the kernels.
     """
     assert torch.get_num_threads() == threads, "prepare() was called with another number of threads"
     facts = _portable_facts(threads) if portable else _facts(threads)
@@ -41,7 +38,7 @@ def measure(threads: int, portable: bool = False) -> tuple[str, tuple[str, ...],
 
 
 def _facts(threads: int) -> tuple[str, ...]:
-    """Sessions that exist are verified against their hash: it never changes for the same machine."""
+    """Returns the facts that define a native numeric class. Existing sessions are verified against their hash, so they must never change."""
     return (
         f"torch={torch.__version__}",
         f"numpy={np.__version__}",
@@ -67,7 +64,7 @@ def _portable_facts(threads: int) -> tuple[str, ...]:
 
 
 def kernels() -> dict[str, str]:
-    """Name to sha256 of what a kernel gives on fixed inputs, to find the one in which two machines differ."""
+    """Returns the sha256 of each kernel's result on fixed inputs, by name, to find the kernel in which two machines differ."""
     return {name: hashlib.sha256(_bytes(tensor)).hexdigest() for name, tensor in (*_results(), *_more_results())}
 
 
@@ -109,7 +106,7 @@ def _results() -> Iterator[tuple[str, Tensor]]:
 
 
 def _more_results() -> Iterator[tuple[str, Tensor]]:
-    """Where CPUs may differ beside that: functions, and products of which libraries have kernels of their own."""
+    """Yields further results in which CPUs may differ: elementwise functions, and matmul shapes with specialized kernels."""
     for dtype in (torch.float32, torch.float64):
         source = _fixed("left", (_DIM, _DIM), dtype)
         for name in ("cos", "exp", "sigmoid", "sin", "tanh"):
@@ -182,8 +179,7 @@ def _adamw_step(dtype: torch.dtype) -> Tensor:
 
 
 def _gflops() -> float:
-    """Best of many short float32 products, in time that this thread ran: what else the machine does at the moment must
-    not count, and PNodes that start together on few cores must not look unequal."""
+    """Returns the speed of the fastest of many float32 matmuls. It uses thread CPU time, so that other load does not count."""
     left, right = (_fixed(name, (_GFLOPS_SIZE, _GFLOPS_SIZE), torch.float32) for name in ("left", "right"))
 
     def seconds() -> float:

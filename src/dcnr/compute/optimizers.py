@@ -1,8 +1,7 @@
-"""Uses torch's optimizers without loading torch's compilers.
+"""Runs torch's optimizer step without importing torch's compilers, which would cost a PNode over a second and 70 MB at its start.
 
-Importing the compilers takes more than a second at the start of a PNode and 70 MB of memory, and DCNR does not use them. torch
-only needs them in decorators, so the decorated functions are called directly. This affects the complete process: a program that
-compiles optimizers itself only loses a hint to the compiler.
+Only decorators need them, so the decorated functions are called directly. This affects the whole process: a program that compiles
+optimizers itself only loses a hint to the compiler.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class WideMuon(torch.optim.Muon):
     """
 
     def step(self, closure: Any = None) -> None:  # type: ignore[override]
-        """``closure`` is not supported."""
+        """Runs one optimizer step. ``closure`` is not supported."""
         assert closure is None
         for group in self.param_groups:
             rate, momentum = group["lr"], group["momentum"]

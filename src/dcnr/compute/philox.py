@@ -65,8 +65,10 @@ def initial(spec: ParameterSpec, *, seed: int, vnode: VNodeId, dtype: torch.dtyp
 def dropout_mask(
     *, seed: int, vnode: VNodeId, step: int, first_row: int, shape: tuple[int, ...], rate: float, dtype: torch.dtype
 ) -> Tensor:
-    """Mask of ``shape`` [rows, ...] that holds 0 or 1 / (1 - rate). Row r of the step's batch has its own stream of
-    32-bit words; an element is kept if its word is at least ``rate`` * 2**32."""
+    """Returns a dropout mask [examples, ...] of 0 and 1 / (1 - rate).
+
+    Each example of the step's batch has its own stream of 32-bit words; an element is kept if its word is at least ``rate`` * 2**32.
+    """
     mask = torch.empty(shape, dtype=dtype)
     rows, elements = shape[0], int(np.prod(shape[1:], dtype=np.int64))
     threshold = np.uint32(int(rate * 2**32))
@@ -79,9 +81,10 @@ def dropout_mask(
 
 
 def rounding(*name: str | int) -> Callable[[int, int], np.ndarray[Any, Any]]:
-    """A function that gives a number of 16-bit words, as signed numbers, for a part of a tensor. They only depend on ``name`` and the part.
+    """Returns ``draw(part, count)``, which gives int16 noise for stochastic rounding that depends only on ``name`` and ``part``.
 
-    Each microbatch needs a word for each parameter, so they come from SFC64, which takes less than half the time of Philox."""
+    Each microbatch needs a word for each parameter, so the words come from SFC64, which takes less than half the time of Philox.
+    """
     key = _key("rounding", *name)
 
     def draw(part: int, count: int) -> np.ndarray[Any, Any]:
@@ -91,7 +94,7 @@ def rounding(*name: str | int) -> Callable[[int, int], np.ndarray[Any, Any]]:
 
 
 def signs(name: str) -> Callable[[int], np.ndarray[Any, Any]]:
-    """A function that gives the next so many of a sequence of random signs, -1.0 or 1.0."""
+    """Returns ``draw(count)``, which gives the next values of a reproducible sequence of random signs, -1.0 or 1.0."""
     generator = _philox("signs", name)
 
     def draw(count: int) -> np.ndarray[Any, Any]:
@@ -102,8 +105,7 @@ def signs(name: str) -> Callable[[int], np.ndarray[Any, Any]]:
 
 
 def fixed_pattern(*, seed: int, length: int, rate: float) -> Tensor:
-    """Booleans [length, length], True with probability ``rate``. Row r is the beginning of its own stream, so a shorter
-    pattern is a corner of a longer one."""
+    """Returns a random mask [length, length], True with probability ``rate``. A shorter mask is a corner of a longer one."""
     found = np.empty((length, length), dtype=np.bool_)
     threshold = np.uint32(int(rate * 2**32))
     for row in range(length):

@@ -1,12 +1,11 @@
 """Kernels whose results do not depend on the CPU's vendor. :func:`install` replaces torch's own by them.
 
-torch's CPU wheels use Intel's MKL for matrix products and functions such as ``exp``. MKL chooses its code by the CPU's
-vendor and only guarantees equal results across vendors for its slowest code. numpy's wheels contain OpenBLAS, whose code can be
-selected (``OPENBLAS_CORETYPE``), and their own functions. So these kernels pass the tensors' memory to numpy.
-:mod:`~dcnr.compute.environment` sets the variables that are needed before the import of either library.
+torch's CPU wheels use Intel's MKL for matrix multiplications and functions such as ``exp``, and MKL guarantees equal results across vendors
+only for its slowest code. numpy's wheels have their own functions and OpenBLAS, whose code :mod:`~dcnr.compute.environment` selects
+(``OPENBLAS_CORETYPE``). So these kernels pass the tensors' memory to numpy.
 
-Attention is computed for a block of queries at a time, as torch's own kernel does (Dao et al., 2022): its memory grows
-with the length, not with its square. Convolutions are products with a matrix of windows, for a block of rows at a time.
+Attention is computed for a block of queries at a time, as in torch's own kernel (Dao et al., 2022): its memory grows with the length, not
+with its square. Convolutions use im2col, for a block of examples at a time.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ REVISION: Final = 1
 """Version of these kernels, which is part of the numeric class. Raise it with every change that can change a bit."""
 
 _SCORES_MOST = 1 << 19
-"""Largest number of scores in a block of queries: 2 MiB in float32."""
+"""Largest number of attention scores in a block of queries: 2 MiB in float32."""
 _QUERIES_LEAST = 32
-"""Smallest number of queries in a block, so that its products stay efficient for long sequences."""
+"""Smallest number of queries in a block, so that its matrix multiplications stay efficient for long sequences."""
 _WINDOWS_MOST: Final = 1 << 19
-"""Largest number of elements in a block of windows, if it has more than one row: 2 MiB in float32."""
+"""Largest number of elements in an im2col block of more than one example: 2 MiB in float32."""
 
 _FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
     "cos": np.cos,
@@ -68,7 +67,7 @@ def install() -> None:
 
 
 def _kernels() -> dict[str, Callable[..., Any]]:
-    """Kernels by the names of torch's operators."""
+    """Returns the replacement kernels by the names of torch's operators."""
     found: dict[str, Callable[..., Any]] = {
         "mm": _mm,
         "mm.out": _mm,
@@ -92,7 +91,7 @@ def _kernels() -> dict[str, Callable[..., Any]]:
     return found
 
 
-# --- products ----------------------------------------------------------------------------------------------
+# --- matrix multiplications --------------------------------------------------------------------------------
 
 
 def _matmul(left: Tensor, right: Tensor, out: Tensor | None = None) -> Tensor:
@@ -109,7 +108,7 @@ def _matmul(left: Tensor, right: Tensor, out: Tensor | None = None) -> Tensor:
 
 
 def _operand(tensor: Tensor) -> np.ndarray[Any, Any]:
-    """The tensor's memory, copied if OpenBLAS could not read its layout."""
+    """Returns a tensor as a numpy array, copied only if OpenBLAS could not read its layout."""
     rows, columns = tensor.shape[-2:]
     down, right = tensor.stride()[-2:]
     if rows == 1 or columns == 1:
@@ -121,12 +120,12 @@ def _operand(tensor: Tensor) -> np.ndarray[Any, Any]:
 
 
 def _widened(tensor: Tensor) -> Tensor:
-    """numpy has no bfloat16, and float32 is more precise for sums."""
+    """Upcasts bfloat16 to float32, because numpy has no bfloat16, and float32 is more precise for sums."""
     return tensor.float() if tensor.dtype == torch.bfloat16 else tensor
 
 
 def _as_result(found: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
-    """The result in ``out``, or in the dtype of ``like``."""
+    """Returns a kernel's result, copied into ``out`` if given, or else cast to the dtype of ``like``."""
     return found.to(like.dtype) if out is None else out.resize_(found.shape).copy_(found)
 
 
@@ -204,7 +203,7 @@ def _blocks(query: Tensor, key: Tensor, causal: bool) -> list[tuple[slice, slice
 
 
 def _scores(query: Tensor, key: Tensor, queries: slice, keys: slice, causal: bool, mask: Tensor | None) -> Tensor:
-    """Scores of a block, [rows, heads, queries, keys], with a scaled ``query``. Hidden keys have minus infinity."""
+    """Returns a block's attention scores [batch, heads, queries, keys] for a scaled ``query``. Masked keys get minus infinity."""
     found = _matmul(query[:, :, queries], key[:, :, keys].mT)
     if mask is not None:
         part = mask.expand(*found.shape[:2], query.shape[2], key.shape[2])[:, :, queries, keys]
@@ -216,13 +215,13 @@ def _scores(query: Tensor, key: Tensor, queries: slice, keys: slice, causal: boo
 
 
 def _repeat_kv(tensor: Tensor, heads: int) -> Tensor:
-    """Keys or values for every head of the queries. Several heads in a row may share them (Ainslie et al., 2023)."""
+    """Repeats keys or values for every query head, for grouped-query attention (Ainslie et al., 2023)."""
     share = heads // tensor.shape[1]
     return _widened(tensor) if share == 1 else _widened(tensor).repeat_interleave(share, dim=1)
 
 
 def _repeat_kv_backward(grad: Tensor, heads: int) -> Tensor:
-    """The gradient of what :func:`_repeat_kv` took, summed in the order of the heads."""
+    """Returns the gradient of the input of :func:`_repeat_kv`, summed in the order of the heads."""
     shares = grad.view(grad.shape[0], heads, -1, *grad.shape[2:])
     found = shares[:, :, 0]
     for share in range(1, shares.shape[2]):
@@ -240,7 +239,7 @@ def _attention(
     attn_mask: Tensor | None = None,
     scale: float | None = None,
 ) -> tuple[Tensor, Tensor]:
-    """Returns the result and the logarithm of the sum of each query's exponentials, which backward needs."""
+    """Computes scaled dot-product attention. Returns the output, and each query's log-sum-exp, which backward needs."""
     assert dropout_p == 0.0, "torch only uses this operator without dropout"
     rows, heads, length, size = query.shape
     scaled, k, v = (
@@ -306,7 +305,7 @@ def _attention_backward(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Window:
-    """A window that slides over one or more axes. Every sequence has an entry for each axis."""
+    """The geometry of a convolution over one or more axes. Every sequence has an entry for each axis."""
 
     size: Sequence[int]
     stride: Sequence[int]
@@ -315,13 +314,13 @@ class _Window:
     groups: int
 
     def blocks(self, source: Tensor, places: Sequence[int]) -> Iterator[slice]:
-        """Rows of ``source`` whose windows are computed together."""
+        """Yields the ranges of examples in ``source`` whose windows are computed together."""
         elements = source.shape[1] * math.prod(self.size) * math.prod(places)
         count = max(1, _WINDOWS_MOST // max(1, elements))
         return (slice(first, first + count) for first in range(0, source.shape[0], count))
 
     def over(self, source: Tensor, places: Sequence[int]) -> Tensor:
-        """The windows of ``source``, [rows, channels, *size, *places], as a view of a padded copy."""
+        """Returns the sliding windows of ``source``, [batch, channels, *size, *places], as a view of a padded copy."""
         ends = [pad for pad in reversed(self.padding) for _ in range(2)]
         padded = functional.pad(source, ends).contiguous()
         row, channel, *steps = padded.stride()
@@ -331,7 +330,7 @@ class _Window:
         return padded.as_strided(shape, (row, channel, *within, *between))
 
     def convolve(self, source: Tensor, weight: Tensor) -> Tensor:
-        """The convolution of ``source`` [rows, channels, ..]."""
+        """Returns the convolution of ``source`` [batch, channels, ...] with ``weight``."""
         spaces = zip(source.shape[2:], self.size, self.stride, self.padding, self.dilation, strict=True)
         places = [(length + 2 * pad - gap * (size - 1) - 1) // step + 1 for length, size, step, pad, gap in spaces]
         matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1)
@@ -343,7 +342,7 @@ class _Window:
         return found
 
     def gradient_of_source(self, grad: Tensor, weight: Tensor, shape: Sequence[int]) -> Tensor:
-        """The gradient of a source of this shape, for the gradient of its convolution."""
+        """Returns the gradient of a convolution's input of this shape, given the gradient of its output."""
         places = grad.shape[2:]
         matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1).mT
         padded = [length + 2 * pad for length, pad in zip(shape[2:], self.padding, strict=True)]
@@ -366,7 +365,7 @@ class _Window:
         return found
 
     def gradient_of_weight(self, source: Tensor, grad: Tensor, shape: Sequence[int]) -> Tensor:
-        """The gradient of a weight of this shape."""
+        """Returns the gradient of a convolution's weight of this shape."""
         places = grad.shape[2:]
         found = torch.zeros((self.groups, shape[0] // self.groups, math.prod(shape[1:])), dtype=grad.dtype)
         for rows in self.blocks(source, places):
@@ -387,7 +386,7 @@ def _convolution(
     output_padding: Sequence[int],
     groups: int,
 ) -> Tensor:
-    """A transposed convolution is the gradient of the source of another convolution."""
+    """Replaces torch's ``convolution``. A transposed convolution is computed as the input gradient of an ordinary one."""
     window = _Window(size=weight.shape[2:], stride=stride, padding=padding, dilation=dilation, groups=groups)
     x, w = _widened(source), _widened(weight)
     if transposed:

@@ -12,12 +12,12 @@ from dcnr.compute.weight_gradients import Gradients
 
 
 class PublishedWeights:
-    """It shares the memory of the tensors, and is valid until they are changed in place. Threads can share it."""
+    """Read-only view of a VNode's weights and quantization scales, valid until they are changed in place. Threads can share it."""
 
     def __init__(
         self, weights: Mapping[str, Tensor], scales: Mapping[str, Tensor], quantizer: Quantizer | None
     ) -> None:
-        """Both by parameter. ``scales``: of the gradients, if they are rounded."""
+        """``weights`` and ``scales`` are keyed by parameter. ``scales`` is empty unless gradients are quantized."""
         # Unlike `detach`, this does not tell autograd when the original gets other memory and is changed there.
         self.weights = {name: tensor.data for name, tensor in weights.items()}
         self.scales = {name: tensor.data for name, tensor in scales.items()}
@@ -34,10 +34,10 @@ class PublishedWeights:
         return self._cast[name, dtype]
 
     def gradients(self, step: int) -> Gradients:
-        """New sums for microbatches of a step that reads these weights."""
+        """Returns a new gradient accumulator for a step that reads these weights."""
         return Gradients() if self._quantizer is None else self.quantized_gradients(step)
 
     def quantized_gradients(self, step: int) -> QuantizedGradients:
-        """The same, if gradients are rounded."""
+        """Returns a new accumulator of quantized gradients. The recipe must quantize them."""
         assert self._quantizer is not None
         return self._quantizer.gradients(step, self.scales)

@@ -1,7 +1,7 @@
-"""Gradients and changes of weights as whole numbers of a common width, whose sums do not depend on their order.
+"""Quantization of gradients and weight updates to integers with a shared scale, so that their sums do not depend on the order.
 
-A width is a power of two, so multiplying and dividing by it is exact. Each row of a matrix has its own. Rounding is stochastic: up with
-the probability that makes the mean right, by words that only depend on the seed, the step, the microbatch and the names.
+A scale (``width`` in stored objects) is a power of two, so multiplying and dividing by it is exact. Each row of a matrix has its own.
+Rounding is stochastic and unbiased, with random words that depend only on the seed, the step, the microbatch and the names.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from dcnr.ids import VNodeId
 from dcnr.session.recipe import Recipe
 
 _RANGE: Final = 20.0
-"""What the bits of a recipe have room for, as a multiple of the root mean square. Larger values only take more bits."""
+"""Range that the recipe's gradient bits cover, as a multiple of the root mean square. Larger values only take more bits."""
 _MIN_ROW_SHARE: Final = 2.0**-16
-"""Least mean square by which the width of a row is chosen, as a share of that of the tensor."""
+"""Lower bound on the mean square from which a row's scale is chosen, as a fraction of the tensor's mean square."""
 _MAX_GROWTH: Final = 4.0
-"""Factor by which a width may grow from one step to the next, so that one large gradient does not make the next ones coarse."""
+"""Factor by which a scale may grow from one step to the next, so that one large gradient does not make the next ones coarse."""
 _EXPONENTS: Final = -100, 90
-"""Of widths. Within them, neither a width nor its inverse nor a sum leaves the range of float32."""
+"""Range of the exponents of scales. Within it, neither a scale nor its inverse nor a sum leaves the range of float32."""
 _CHUNK: Final = 1 << 16
-"""Elements that are rounded together: they stay in the cache. Their words depend on it, so it never changes."""
+"""Number of elements that are quantized together, to stay in the cache. The random words depend on it, so it must never change."""
 
 _Array = np.ndarray[Any, Any]
 _Draw = Callable[[int, int], _Array]
-"""Gives random words for the rows from the first number on; the second is that of the words."""
+"""Function (first row, count) that returns the random words for the stochastic rounding of a chunk."""
 
 
 def row_count(shape: Sequence[int]) -> int:
-    """Number of widths of a tensor."""
+    """Returns the number of quantization scales of a tensor: one per row, or one for a vector."""
     return shape[0] if len(shape) > 1 else 1
 
 
 class Quantizer:
-    """Rounds gradients and changes of the parameters of one VNode."""
+    """Quantizes the gradients and weight updates of one VNode, and adapts its scales from step to step."""
 
     def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], scales: Mapping[str, Tensor]) -> None:
         """``scales``: of the gradients, by parameter; part of the VNode's state. 0 = no gradient was known yet."""
@@ -50,7 +50,7 @@ class Quantizer:
         self._count = recipe.microbatches * max(len(uses), 1)
 
     def gradients(self, step: int, scales: Mapping[str, Tensor] | None = None) -> QuantizedGradients:
-        """New sums. ``scales``: those of an earlier step, in place of the newest ones."""
+        """Returns a new accumulator of quantized gradients. ``scales``, if given, are an earlier step's and replace the newest ones."""
         return QuantizedGradients(
             scales={name: self._used(scale) for name, scale in (scales or self._scales).items()},
             count=self._count,
@@ -60,12 +60,12 @@ class Quantizer:
         )
 
     def _used(self, scale: Tensor) -> Tensor:
-        """Without a width, gradients up to 1 have room."""
+        """Returns the scales to quantize with: an unset scale is replaced by one that covers gradients up to 1."""
         first = math.ldexp(1.0, self._count.bit_length() - 31)
         return torch.where(scale == 0.0, first, scale)
 
     def update_scales(self, gradients: QuantizedGradients) -> None:
-        """Choose the widths of the next step."""
+        """Chooses the next step's scales from the mean squares of this step's gradients."""
         for name, squares in gradients.mean_squares().items():
             if (found := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
                 scale = self._scales[name]
@@ -74,9 +74,7 @@ class Quantizer:
     def publish(
         self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
     ) -> QuantizedDelta | None:
-        """Round the change of a parameter, in place in ``after``. What is not finite stays as it is.
-
-        ``keep``: return the change, if it is finite."""
+        """Quantizes the update from ``before`` to ``after``, in place. A non-finite one stays as it is. ``keep``: return it, if finite."""
         old, change = _rows(before), _rows(after).sub_(_rows(before))
         squares = torch.linalg.vector_norm(change, dim=1, dtype=torch.float64).square_().numpy() / change.shape[1]
         finite, kept = np.isfinite(squares).all(), torch.zeros(change.shape if keep else (0, 0), dtype=torch.int32)
@@ -95,13 +93,13 @@ class Quantizer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuantizedDelta:
-    """The rounded change of a parameter: whole numbers [rows, columns], and their width in each row."""
+    """The quantized update of a parameter: integers [rows, columns], and the scale of each row."""
 
     numbers: Tensor
     scale: Tensor
 
     def apply(self, parameter: Tensor) -> None:
-        """Make the same bits as :meth:`Quantizer.publish` of the one that has found it. ``parameter`` has the dtype of updates."""
+        """Adds the update to ``parameter`` (in the optimizer's dtype), with the same bits as :meth:`Quantizer.publish` on the updater."""
         old = _rows(parameter)
         for first in range(0, len(old), size := max(_CHUNK // old.shape[1], 1)):
             rows = slice(first, first + size)
@@ -109,19 +107,19 @@ class QuantizedDelta:
 
 
 class QuantizedGradients(Gradients):
-    """The gradients of one VNode in one step: each microbatch's gradient of each use is rounded once, and added."""
+    """Integer gradient accumulation for one VNode and step: the gradient of each microbatch and use is quantized once, and added."""
 
     def __init__(self, *, scales: Mapping[str, Tensor], count: int, draw: Callable[[str, VNodeId, int], _Draw]) -> None:
         """``count``: the number of gradients in each sum. ``draw`` gives the random words of (parameter, use, microbatch)."""
         super().__init__()
         self._scales, self._count, self._draw = scales, count, draw
         self.numbers: dict[str, Tensor] = {}
-        """Sums of whole numbers, int32 [rows, columns]."""
+        """Sums of the quantized gradients by parameter, int32 [rows, columns]."""
         self.squares: dict[str, Tensor] = {}
-        """Sums of their squares, int64 [rows]."""
+        """Per-row sums of squares of the quantized gradients by parameter, int64 [rows], from which the next scales are chosen."""
         self._columns: dict[str, int] = {}
         self.found: dict[str, tuple[torch.Size, torch.dtype]] = {}
-        """Shape and dtype of the gradients."""
+        """Shape and dtype of each parameter's gradient before quantization."""
         self.finite = True
         most = (2**31 - 1) // count
         # The largest float32 that is not larger, because int32 must hold the sum.
@@ -160,7 +158,7 @@ class QuantizedGradients(Gradients):
         self.finite = finite
 
     def include(self, other: QuantizedGradients) -> None:
-        """Add the sums of other microbatches."""
+        """Adds another accumulator's sums, which must be of other microbatches."""
         for name, numbers in other.numbers.items():
             self.found[name] = other.found[name]
             if name in self.numbers:
@@ -172,11 +170,11 @@ class QuantizedGradients(Gradients):
         self.finite &= other.finite
 
     def shrink(self) -> None:
-        """Take less memory. Nothing can be added afterwards."""
+        """Converts the sums to the smallest integer dtype, to save memory. Nothing can be added afterwards."""
         self.numbers = {name: smallest(numbers) for name, numbers in self.numbers.items()}
 
     def total(self, uses: Iterable[VNodeId]) -> dict[str, Tensor]:
-        """For each parameter, the sum over all microbatches and uses. NaN if a gradient was not finite. Consumes the sums."""
+        """Returns each parameter's dequantized sum over all microbatches and uses, NaN if a gradient was not finite. Consumes the sums."""
         self.multiply()
         total: dict[str, Tensor] = {}
         while self.numbers:
@@ -189,7 +187,7 @@ class QuantizedGradients(Gradients):
         return total
 
     def mean_squares(self) -> dict[str, _Array]:
-        """For each parameter, the mean square of each row's gradients, of :meth:`total`. Nothing if they were not finite."""
+        """Returns the mean square of each row's gradients, by parameter; nothing if they were not finite. Call :meth:`total` first."""
         return {
             name: squares.numpy()
             * np.square(self._scales[name].numpy(), dtype=np.float64)
@@ -200,7 +198,7 @@ class QuantizedGradients(Gradients):
 
 
 def _combined_term(found: Tensor | None, terms: Sequence[Term]) -> Term:
-    """The gradient of a use: what autograd has found, and products."""
+    """Returns one term for the whole gradient of a use: autograd's part (``found``) plus the deferred ``terms``."""
 
     def term(_: Tensor | None, dtype: torch.dtype) -> Tensor:
         total = None if found is None else found.clone()
@@ -213,7 +211,7 @@ def _combined_term(found: Tensor | None, terms: Sequence[Term]) -> Term:
 
 
 def smallest(numbers: Tensor) -> Tensor:
-    """The same whole numbers in the smallest dtype that holds them all."""
+    """Returns the integers in the smallest dtype that holds them all."""
     low, high = (int(end) for end in numbers.aminmax()) if numbers.numel() else (0, 0)
     for dtype in (torch.int8, torch.int16):
         if torch.iinfo(dtype).min <= low and high <= torch.iinfo(dtype).max:
@@ -226,7 +224,7 @@ def _rows(tensor: Tensor) -> Tensor:
 
 
 def _choose_scales(squares: _Array, bits: int) -> Tensor | None:
-    """Widths for rows with these mean squares, float32. ``None`` if all are zero."""
+    """Returns float32 power-of-two scales for rows with these mean squares; ``None`` if all are zero."""
     # Exactly rounded, so that it does not depend on an order either.
     whole = math.fsum(squares.tolist()) / len(squares)
     if whole == 0.0:
@@ -238,9 +236,10 @@ def _choose_scales(squares: _Array, bits: int) -> Tensor | None:
 
 
 def _quantize(values: Tensor, scales: Tensor, draw: _Draw) -> Iterator[tuple[slice, Tensor]]:
-    """Rows of ``values`` [rows, columns] as multiples of their widths, some at a time. The tensor is overwritten by the next ones.
+    """Yields (rows, integers): ``values`` [rows, columns] quantized with stochastic rounding, in chunks that reuse one buffer.
 
-    Rows that are all zero may be left out: embeddings have a gradient for the words of a microbatch only."""
+    Chunks that are all zero are skipped: an embedding has a gradient only for the tokens of the microbatch.
+    """
     count, columns = values.shape
     size = min(max(_CHUNK // columns, 1), count)
     inverse = scales.to(values.dtype).reciprocal().unsqueeze(1)
@@ -252,6 +251,6 @@ def _quantize(values: Tensor, scales: Tensor, draw: _Draw) -> Iterator[tuple[sli
             continue
         part = torch.mul(values[rows], inverse[rows], out=numbers[:here])
         drawn = noise[:here].copy_(torch.from_numpy(draw(first, part.numel())).view(here, columns))
-        # From 2**-17 to 1 - 2**-17: a whole number stays as it is.
+        # The noise lies between 2**-17 and 1 - 2**-17, so an integer stays as it is.
         part.add_(drawn.add_(2.0**15 + 0.5), alpha=2.0**-16).floor_()
         yield rows, part

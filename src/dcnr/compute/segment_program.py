@@ -29,9 +29,9 @@ Parameters = Mapping[VNodeId, Callable[[str, torch.dtype], Tensor]]
 """For each VNode that holds parameters, a function that returns a parameter in the dtype of a kernel."""
 
 TENSOR_ERRORS = (RuntimeError, IndexError, ValueError, TypeError)
-"""Exceptions of torch for tensors that do not fit a kernel."""
+"""Exceptions that torch raises for tensors that do not fit a kernel."""
 KERNEL_ERRORS = (*TENSOR_ERRORS, LookupError, AttributeError, ArithmeticError, AssertionError)
-"""Additional exceptions of faulty kernels, which installed packages may have."""
+"""Exceptions that count as a kernel's failure: torch's, and those of faulty kernels from installed packages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,9 +43,9 @@ class _Leaf:
     name: str
     trained: bool
     dtype: torch.dtype
-    """What the kernel takes it in."""
+    """Dtype in which the kernel reads the parameter."""
     wide: torch.dtype
-    """Of the running sum."""
+    """Dtype in which the parameter's gradient is accumulated."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,34 +62,30 @@ class _NodeCall:
     consumers: tuple[tuple[tuple[int, ...], tuple[bool, ...]], ...]
     """Per output slot: the edges that read it in the file's order, and which of them cross kernel groups."""
     cost: int | None
-    """Position among the segment's costs."""
+    """Index of this node among the segment's losses; ``None`` = it is not a loss."""
     measured: tuple[tuple[int, str], ...]
-    """Output slots whose activations a metric of the network names, each with the metric's name."""
+    """(output slot, metric name) for each activation that a metric of the model names."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Saved:
-    """Data for backward: the ends of the autograd graph."""
+    """The roots and leaves of a forward pass's autograd graph, saved for the backward pass."""
 
     roots: tuple[Tensor, ...]
-    """One per edge of ``segment.grads_in``, then one loss per cost."""
+    """Tensors at which backward starts: one per edge of ``segment.grads_in``, then the losses."""
     seeds: tuple[Tensor, ...]
-    """Gradients of the losses: their weights."""
+    """Initial gradient of each loss, which is its weight in the total loss."""
     edges: tuple[Tensor, ...]
-    """Leaves of ``segment.grads_out``."""
+    """Input activations whose gradients are sent back, one per edge of ``segment.grads_out``."""
     leaves: tuple[tuple[_Leaf, Tensor, list[Term]], ...]
-    """With what backward keeps of each for later: nothing where weight gradients are computed within it."""
+    """Each use of a parameter, its leaf tensor, and the list for its deferred weight gradients (empty if none are deferred)."""
     apart: bool
-    """Whether weight gradients are computed separately from backward."""
+    """Whether weight gradients are deferred, instead of being computed in the backward pass."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentOutputs:
-    """``outputs`` per ``segment.out_edges``; ``losses`` per ``segment.costs``, unweighted; ``correct`` as in
-    :class:`dcnr.pnode.tasks.ForwardDone`.
-
-    ``squares``: per ``activation_rms`` of the segment its name and the sum of squares, in training alone.
-    """
+    """Result of a segment's forward pass, with the fields of :class:`dcnr.pnode.tasks.ForwardDone` as tensors."""
 
     outputs: tuple[Tensor, ...]
     results: tuple[Tensor, ...]
@@ -186,13 +182,10 @@ class SegmentProgram:
         results: Sequence[tuple[VNodeId, int, bool]] = (),
         top_k: int = 0,
     ) -> SegmentOutputs:
-        """Run the segment for one microbatch.
+        """Runs the segment's forward pass on one microbatch. Raises :class:`ComputeError` naming the VNode.
 
-        ``inputs``: tensors [rows, ...] of ``in_edges``, ``inputs`` and the costs' targets, canonical. They are not changed.
-        ``valid_targets`` per cost, of the whole step. ``apart``: backward leaves weight gradients to be multiplied later
-        (:mod:`~dcnr.compute.weight_gradients`). ``results``: outputs wanted besides, (node, slot, only the last
-        position of axis 1, the axis kept). ``top_k``: also count correct predictions; 0 = do not.
-        Raises :class:`ComputeError` naming the VNode.
+        ``inputs``: canonical tensors [batch, ...] of ``in_edges``, ``inputs`` and the losses' targets, which are not changed. ``apart``:
+        defer weight gradients (:mod:`~dcnr.compute.weight_gradients`). The rest is as in :class:`dcnr.pnode.tasks.Forward`.
         """
         segment = self._segment
         grad = training and segment.backward
@@ -271,7 +264,7 @@ class SegmentProgram:
                     raise ComputeError(f"VNode {vnode}: {detail}", vnode) from error
                 if call.cost is not None:
                     losses[call.cost] = outputs[0]
-                    # Costs without classes, and those of packages that do not know ``ranked``, return no ranks.
+                    # Losses without classes, and those of packages that do not know ``ranked``, return no ranks.
                     if context.ranked and len(outputs) > 1:
                         outputs, ranks = outputs[:1], outputs[1]
                         correct[call.cost] = tuple(int((ranks < k).sum()) for k in sorted({1, top_k}))
@@ -311,10 +304,10 @@ class SegmentProgram:
     def backward(
         self, saved: Saved, grads: Sequence[Tensor], *, weights: Mapping[VNodeId, Gradients], microbatch: int
     ) -> tuple[Tensor, ...]:
-        """The vector-Jacobian product: gradients per ``segment.grads_out``; those of weights go into ``weights``, by holder.
+        """Runs the backward pass: returns the gradients per ``segment.grads_out``, and accumulates weight gradients in ``weights``.
 
-        ``grads`` per ``segment.grads_in``, canonical. Microbatch 0 starts the sums of the uses here. Consumes the graph of
-        ``saved``. Raises :class:`ComputeError`; ``weights`` are then of no more use.
+        ``grads`` per ``segment.grads_in``, canonical. Microbatch 0 starts the sums of the uses here. Consumes the graph of ``saved``.
+        Raises :class:`ComputeError`, after which ``weights`` are invalid.
         """
         roots, seeds = [], []
         for root, seed in zip(saved.roots, (*grads, *saved.seeds), strict=True):
@@ -324,7 +317,7 @@ class SegmentProgram:
         # Autograd adds gradients in place to an existing sum. This sums over microbatches in their order without a second
         # copy of all gradients. A leaf is one use of one parameter, so nothing else changes its sum.
         for leaf, tensor, _ in saved.leaves:
-            # A weight whose products all come later has no sum here.
+            # A weight whose gradients are all deferred has no sum here.
             tensor.grad = None if microbatch == 0 else weights[leaf.holder].sums.get(leaf.use, {}).get(leaf.name)
         wanted = [*saved.edges, *(tensor for _, tensor, _ in saved.leaves)]
         try:

@@ -1,4 +1,4 @@
-"""A VNode's state in memory: weights, gradient sums, optimizer."""
+"""A VNode's state in memory (weights, accumulated gradients, optimizer state), and its optimizer step."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ from dcnr.session.recipe import Optimizer, Recipe
 MUON_MOMENTUM = 0.95
 """Momentum of a node that chooses muon in a session with another optimizer, whose momentum has another meaning."""
 EARLIER = "earlier."
-"""With a delay, a state also has its weights and widths from before the newest update. Their keys begin with this."""
+"""Key prefix of the weights and quantization scales from before the newest update, which a state also holds with a delay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _UpdateRule:
-    """How one parameter is updated."""
+    """The optimizer and hyperparameters of one parameter."""
 
     algorithm: str
     weight_decay: float
     lr_scale: float
 
     def slots(self, spec: ParameterSpec, recipe: Recipe) -> dict[str, tuple[str, tuple[int, ...]]]:
-        """Tensors that the optimizer keeps, dtype and shape by name."""
+        """Returns dtype and shape of each tensor of the parameter's optimizer state, by name."""
         match self.algorithm:
             case "adam" | "adamw":
                 # Fused kernels always count steps in float32.
@@ -58,7 +58,7 @@ class _UpdateRule:
 
 
 def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _UpdateRule:
-    """A node's own optimizer and weight decay replace the session's. Only parameters with two or more dimensions decay."""
+    """Returns a parameter's update rule. A node's settings override the session's. Only parameters with two or more dimensions decay."""
     settings = info.settings
     algorithm, decay, lr_scale = settings["optimizer"], settings["weight_decay"], settings["lr_scale"]
     algorithm = recipe.optimizer.kind if algorithm is None else algorithm
@@ -72,7 +72,7 @@ def _rule(info: VNodeInfo, spec: ParameterSpec, recipe: Recipe) -> _UpdateRule:
 
 
 def _sgd_momentum(chosen: Optimizer) -> float:
-    """The momentum of a node. The session's momentum only applies to the session's own optimizer."""
+    """Returns the momentum of a node that uses SGD. The session's ``momentum`` applies only to the session's own optimizer."""
     return chosen.momentum if chosen.kind == "sgd" else chosen.sgd_momentum
 
 
@@ -98,7 +98,7 @@ def _optimizer(algorithm: str, groups: list[dict[str, Any]], recipe: Recipe) -> 
 
 
 def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
-    """Every tensor of the VNode's state object, in its order."""
+    """Returns dtype and shape of every tensor in the VNode's state object, in the object's order."""
     info = network.vnodes[vnode]
     found: dict[str, tuple[str, tuple[int, ...]]] = {}
     for spec in info.parameters:
@@ -114,16 +114,13 @@ def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
 
 
 def is_shared(key: str) -> bool:
-    """Whether gradients depend on this tensor of a state object: the weights, and the widths of rounded gradients."""
+    """Whether contributors need this tensor of a state object to compute gradients: the weights and the quantization scales."""
     return key.startswith(("param.", EARLIER)) or key.endswith(".width")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateResult:
-    """The result of an update. ``metrics``: (name, value) of the network's metrics of these weights.
-
-    NaN where a metric has no value: the ratio of an update to weights that were all zero.
-    """
+    """Result of a VNode's optimizer step. ``metrics`` are (name, value); the update ratio is NaN if the weights were all zero."""
 
     finite: bool
     """Whether all new weights are finite."""
@@ -151,17 +148,17 @@ class VNodeState:
         self._gradients: dict[int, Gradients] = {}
         self._totals: dict[int, dict[str, Tensor]] = {}
         self._quantizer: Quantizer | None = None
-        """If gradients and updates are rounded."""
+        """Quantizer of gradients and updates; ``None`` = the recipe does not quantize them."""
         self._quantized: dict[int, QuantizedGradients] = {}
-        """Those of the totals."""
+        """The quantized accumulator behind each step's total gradient, from which the next scales are chosen."""
         self._optimizers: list[torch.optim.Optimizer] = []
         self._objects: list[weakref.ref[StateObject]] = []
-        """Those of the current state."""
+        """Copy-on-write snapshots that still share this state's memory."""
         self._metrics = tuple(metric for metric in network.metrics.get(vnode, ()) if metric.type != "activation_rms")
         self.scales = {
             spec.name: tensors[key] for spec in info.parameters if (key := f"optim.{spec.name}.width") in tensors
         }
-        """Of the next gradients, if they are rounded."""
+        """Quantization scales of the next step's gradients, by parameter; empty without quantization."""
         if self.scales:
             self._quantizer = Quantizer(recipe, vnode, self._uses, self.scales)
         self._delay = recipe.delay
@@ -204,9 +201,10 @@ class VNodeState:
     def begin(
         network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
     ) -> VNodeState:
-        """An initial state with the weights of another session's state object, whatever its optimizer was.
+        """Returns a state with the weights of another session's state object, and a fresh optimizer state.
 
-        Raises :class:`ComputeError` naming the VNode and the tensor unless it holds the network's weights."""
+        Raises :class:`ComputeError` naming the VNode and the tensor unless the object holds the model's weights.
+        """
         whole = layout(network, recipe, vnode)
         try:
             tensors = read_weights(source, {key: kind for key, kind in whole.items() if key.startswith("param.")})
@@ -222,8 +220,7 @@ class VNodeState:
     def load(
         network: Network, recipe: Recipe, vnode: VNodeId, source: bytes | memoryview, *, training: bool
     ) -> VNodeState:
-        """From a state object. Raises :class:`ComputeError` naming the VNode and the tensor unless it holds exactly
-        the tensors that the network and the recipe call for."""
+        """Loads a state object. Raises :class:`ComputeError` naming VNode and tensor unless it has exactly the required tensors."""
         try:
             tensors = read(source, layout(network, recipe, vnode), with_optimizer=training)
         except (ValueError, RecursionError) as error:
@@ -231,11 +228,11 @@ class VNodeState:
         return VNodeState(network, recipe, vnode, tensors)
 
     def without_optimizer(self, network: Network, recipe: Recipe) -> VNodeState:
-        """The same weights, to compute gradients with."""
+        """Returns a state that shares these weights and has no optimizer state, for a contributor."""
         return VNodeState(network, recipe, self.vnode, self.shared())
 
     def shared(self) -> dict[str, Tensor]:
-        """Those tensors of the state that gradients depend on. Later updates change them."""
+        """Returns the live tensors that gradients depend on: the weights and the quantization scales."""
         return {key: tensor for key, tensor in self._tensors.items() if is_shared(key)}
 
     def form(self, name: str) -> tuple[torch.Size, torch.dtype]:
@@ -243,11 +240,11 @@ class VNodeState:
         return self.parameters[name].shape, self._updated[name].dtype
 
     def weight(self, name: str, dtype: torch.dtype) -> Tensor:
-        """A newest parameter in the dtype of a kernel."""
+        """Returns the newest value of a parameter, in the dtype of a kernel."""
         return self.published[-1].weight(name, dtype)
 
     def reader(self, *, training: bool) -> Callable[[str, torch.dtype], Tensor]:
-        """The same for the next step of training, or for anything else."""
+        """Returns a getter of parameters: for ``training`` those that the next step reads (older with a delay), else the newest."""
         return self.published[0 if training else -1].weight
 
     def _publish(self) -> None:
@@ -260,7 +257,7 @@ class VNodeState:
             self.published[0] = PublishedWeights(weights, scales, self._quantizer)
 
     def gradients(self, step: int) -> Gradients:
-        """Of the next step: backward writes them."""
+        """Returns the accumulator to which the backward passes of ``step``, the next step, add their gradients."""
         if step not in self._gradients:
             self._gradients[step] = self.published[0].gradients(step)
         return self._gradients[step]
@@ -281,7 +278,7 @@ class VNodeState:
 
     @contextmanager
     def _changing(self) -> Iterator[None]:
-        """Change the tensors in place. With a delay they get new memory first, because microbatches may be reading the old one."""
+        """Context for changing the tensors in place. With a delay they get new memory first, because microbatches may be reading the old."""
         for known in self._objects:
             if (used := known()) is not None:
                 used.detach()
@@ -297,7 +294,7 @@ class VNodeState:
             self._publish()
 
     def apply(self, changes: Mapping[str, tuple[QuantizedDelta, Tensor]]) -> None:
-        """An update that another process has made: for each parameter its change, and the width of the next gradients."""
+        """Applies the updater's result: for each parameter its quantized update, and the scales of the next gradients."""
         with self._changing():
             for name, (change, scale) in changes.items():
                 parameter = self.parameters[name]
@@ -310,8 +307,7 @@ class VNodeState:
     def update(
         self, *, step: int, learning_rate: float, grad_scale: float, changes: dict[str, QuantizedDelta] | None = None
     ) -> UpdateResult:
-        """Apply the optimizer to the summed gradient times ``grad_scale``. ``changes`` gets the rounded changes of the parameters, if
-        they are finite."""
+        """Runs the optimizer step on the accumulated gradient times ``grad_scale``. ``changes`` gets the finite quantized updates."""
         with self._changing():
             return self._update(step, learning_rate, grad_scale, changes)
 
@@ -370,13 +366,13 @@ class VNodeState:
         )
 
     def state_object(self) -> StateObject:
-        """The state object of the current state. Later updates do not change it."""
+        """Returns a copy-on-write snapshot of the current state, which later optimizer steps do not change."""
         made = StateObject(self._tensors)
         self._objects = [*(known for known in self._objects if known() is not None), weakref.ref(made)]
         return made
 
     def to_bytes(self) -> bytes:
-        """The state object of the current state."""
+        """Serializes the current state as a state object."""
         return self.state_object()[:]
 
     def sha256(self) -> Sha256:
@@ -389,7 +385,7 @@ class VNodeState:
 
 
 def _first_state(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Before the first update, the earlier weights are the same as the newest ones."""
+    """Fills a new state's delayed tensors with its newest ones, which are equal before the first update."""
     return {
         key: each.copy_(tensors[key.removeprefix(EARLIER)]) if key.startswith(EARLIER) else each
         for key, each in tensors.items()

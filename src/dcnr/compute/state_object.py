@@ -38,14 +38,12 @@ def opening(
 
 
 class StateObject:
-    """The state object of tensors as they are at its creation. Implements :class:`dcnr.runtime.ports.Content`.
+    """A copy-on-write safetensors serialization of tensors (a :class:`dcnr.runtime.ports.Content`).
 
-    It takes no memory as long as the tensors stay the same: its bytes are theirs. Before they change, :meth:`detach` copies them.
-    One thread may read it while another one detaches it.
+    It shares the tensors' memory until :meth:`detach` copies them. One thread may read it while another one detaches it.
     """
 
     def __init__(self, tensors: Mapping[str, Tensor], metadata: Mapping[str, str] | None = None) -> None:
-        """``metadata`` is for other objects than states."""
         start, ordered = opening(tensors, metadata)
         self._lock = threading.Lock()
         self._parts = [memoryview(start), *(view(tensor) for _, tensor in ordered)]
@@ -66,7 +64,7 @@ class StateObject:
             return b"".join(found)
 
     def detach(self) -> None:
-        """The tensors are about to change."""
+        """Copies the tensors' bytes, because the tensors are about to change."""
         with self._lock:
             # Memory of its own, because the allocator would keep this much for the process when the object is gone.
             memory = mmap.mmap(-1, self._size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)

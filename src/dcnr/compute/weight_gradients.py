@@ -1,9 +1,8 @@
-"""Computes weight gradients separately from backward: their factors are kept and multiplied when there is time.
+"""Gradient accumulation, and deferred weight gradients as in zero-bubble pipelining (Qi et al., 2023).
 
-The previous stage of a pipeline waits for the gradients of activations, but those of weights are only needed at the end of the
-step. So backward keeps the two factors of each weight's gradient, and the worker multiplies them when it is idle, as in
-zero-bubble pipelining (Qi et al., 2023). The products of a weight are summed in the order of microbatches, so the time of the
-computation does not change a bit.
+The previous pipeline stage waits for the gradients of activations, but those of weights are needed only at the end of the step. So backward
+keeps the two factors of each weight gradient, and the compute thread multiplies them when it is idle. The results are summed in the order
+of microbatches, so the time of the computation does not change a bit.
 """
 
 from __future__ import annotations
@@ -21,22 +20,21 @@ from torch.nn import grad as gradients
 from dcnr.ids import VNodeId
 
 Term = Callable[[Tensor | None, torch.dtype], Tensor]
-"""One microbatch's gradient of one weight, still to be computed: takes the running sum (``None``: there is none yet) and the
-dtype that it has, gives the sum with the gradient in it."""
+"""A deferred weight gradient of one microbatch: a function that adds it to a running sum (``None`` = empty) of the given dtype."""
 
 _Sizes = int | Sequence[int]
-"""A number for all axes, or one for each."""
+"""A convolution's stride, padding or dilation: one number for all axes, or one for each."""
 _CONVOLUTION_GRADIENTS: Final[dict[int, tuple[Callable[..., Tensor], Callable[..., Tensor]]]] = {
     3: (gradients.conv1d_input, gradients.conv1d_weight),
     4: (gradients.conv2d_input, gradients.conv2d_weight),
 }
-"""Those of the source and of the weight, by the number of the weight's axes."""
+"""Functions for a convolution's input gradient and weight gradient, by the number of the weight's axes."""
 
 
 class DeferringFunctional:
-    """``torch.nn.functional``, whose products with the weights that :meth:`watch` was given keep their gradient for later.
+    """A substitute for ``torch.nn.functional`` whose linear, embedding and convolution layers defer the gradients of watched weights.
 
-    Created for each forward. Other uses of a watched weight get their gradient from autograd.
+    Each forward pass creates one. Other uses of a watched weight get their gradient from autograd.
     """
 
     def __init__(self) -> None:
@@ -48,11 +46,11 @@ class DeferringFunctional:
         return getattr(functional, name)
 
     def read(self, parameter: Tensor) -> None:
-        """A kernel will read this parameter. The caller must keep it as long as this object."""
+        """Registers a parameter, so that it is copied if it becomes a deferred factor. The caller must keep it as long as this object."""
         self._parameters.add(memory_of(parameter))
 
     def watch(self, weight: Tensor) -> list[Term]:
-        """Returns the list that backward fills. The caller must keep ``weight`` as long as this object."""
+        """Defers a weight's gradients, and returns the list that backward puts them in. The caller must keep ``weight`` alive as long."""
         return self._terms.setdefault(id(weight), [])
 
     def linear(self, x: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
@@ -207,20 +205,19 @@ class DeferredMatmul:
 
 
 class Gradients:
-    """The gradient sums of a VNode's weights in one step, by using VNode and parameter name."""
+    """Gradient accumulation for one VNode's weights in one step, with a sum per using VNode and parameter name."""
 
     def __init__(self) -> None:
         self.sums: dict[VNodeId, dict[str, Tensor]] = {}
         """Sums of the gradients from autograd."""
         self._products: dict[VNodeId, dict[str, Tensor]] = {}
         self._waiting: dict[VNodeId, deque[DeferredMatmul]] = {}
-        """Pending products by using VNode, whose backward passes run in the order of microbatches. No queue is empty."""
+        """Deferred matrix multiplications by using VNode, in the order of microbatches. No queue is empty."""
 
     def keep(
         self, microbatch: int, use: VNodeId, name: str, dtype: torch.dtype, total: Tensor | None, terms: Sequence[Term]
     ) -> None:
-        """What backward has found for a use of a parameter: the sum that autograd has added to, and factors. ``dtype``: that of the
-        sums. Must be called in the order of microbatches."""
+        """Records autograd's running sum and the deferred ``terms`` for one use of a parameter. Call it in the order of microbatches."""
         if total is not None:
             self.sums.setdefault(use, {})[name] = total
         for term in terms:
@@ -230,11 +227,11 @@ class Gradients:
         self._waiting.setdefault(use, deque()).append(product)
 
     def oldest(self) -> int | None:
-        """The oldest microbatch with pending products; ``None`` if there is none."""
+        """Returns the oldest microbatch with deferred gradients; ``None`` if there is none."""
         return min((queue[0].microbatch for queue in self._waiting.values()), default=None)
 
     def multiply_one(self) -> bool:
-        """Compute the oldest pending product. Returns False if there is none. If torch fails, the product stays pending."""
+        """Computes the oldest deferred gradient. Returns False if there is none. If torch fails, it stays deferred."""
         if not self._waiting:
             return False
         use, queue = min(self._waiting.items(), key=lambda waiting: waiting[1][0].microbatch)
@@ -249,7 +246,7 @@ class Gradients:
         sums[product.name] = product.term(sums.get(product.name), product.dtype)
 
     def multiply(self, *, through: int | None = None) -> None:
-        """Compute all pending products, or those of microbatches up to ``through``."""
+        """Computes all deferred gradients, or those of the microbatches up to ``through``."""
         while (oldest := self.oldest()) is not None and (through is None or oldest <= through):
             self.multiply_one()
 

@@ -1,1 +1,1 @@
-"""The PNode's machine: hosts VNodes, runs their segments, updates them and keeps their states."""
+"""The PNode's state machine: hosts VNodes, contributes gradients, serves models and keeps snapshots. Start with ``pnode.py``."""

@@ -1,4 +1,4 @@
-"""What a PNode does, in words for the volunteer."""
+"""Status sentences that tell the volunteer what the PNode is doing, or why it is idle."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
 ADVICE = "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine"
-"""For the volunteer whose PNode is in quarantine."""
+"""Advice that is shown to the volunteer whose PNode is quarantined."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
     orchestrators: tuple[str, ...]
-    """Addresses of the linked ones."""
+    """Addresses of the connected orchestrators."""
     away: str
-    """Why one could not be reached the last time."""
+    """Reason for the last failed attempt to reach an orchestrator."""
     paused: bool
     drained: bool
     departing: bool
-    """It ends when it has handed over what it hosts."""
+    """Whether the PNode is shutting down, and will exit when it has handed over its VNodes."""
     hosted: Mapping[SessionId, tuple[str, int]]
-    """By session the name of its network, and the number of its VNodes here."""
+    """Model name and number of VNodes on this PNode, for each hosted session."""
     contributes: Mapping[SessionId, str] = field(default_factory=dict)
-    """By session of which it computes microbatches the name of its network."""
+    """Model name of each data-parallel session to which this PNode contributes."""
     servings: tuple[ServingState, ...] = ()
-    """Models for which it answers questions."""
+    """States of the inference replicas on this PNode."""
     quarantine: Quarantined | None = None
-    """The community gives this PNode no work at the moment."""
+    """The quarantine during which the community gives this PNode no work, if there is one."""
     restart: WorkerRestart | None = None
-    """The newest replacement of a worker process."""
+    """The most recent restart of a worker process."""
     home_problem: str = ""
-    """Why its home cannot be written."""
+    """Why the PNode's home folder cannot be written; '' = it can."""
     members: Mapping[str, bool] = field(default_factory=dict)
-    """The addresses of the members of its group, and whether each holds a part of a model."""
+    """For the address of each machine in this PNode's group, whether it holds a partition of a model."""
 
     @property
     def linked(self) -> bool:
         return bool(self.orchestrators)
 
     def lasting(self) -> Activity:
-        """The same without what comes and goes all the time: evaluations, audits, and single inference requests."""
+        """Returns this activity without short-lived work: evaluations, audits, and single inference requests."""
         return replace(
             self,
             hosted={session: what for session, what in self.hosted.items() if not is_temporary(session)},
@@ -60,7 +60,7 @@ class Activity:
 
 
 def trust(operator: str) -> str:
-    """``operator``: the key of the one who certifies this PNode; '' = nobody does."""
+    """Returns the sentence that says whether this PNode is trusted. ``operator`` is the key of its certifier; '' = there is none."""
     if operator:
         return f"trusted: operator {operator[:12]} of the community has certified this machine"
     return "untrusted: no operator of the community has certified this machine, so its results are checked more often"
@@ -73,7 +73,7 @@ def _purpose(session: SessionId) -> str:
 
 
 def answering(serving: ServingState) -> str:
-    """What a PNode does to answer questions to a model."""
+    """Describes the state of one inference replica."""
     name = repr(serving.name or serving.serving[:12])
     match serving.state:
         case "ready":
@@ -88,7 +88,7 @@ def answering(serving: ServingState) -> str:
 
 
 def sentence(activity: Activity, status: Status | None, reason: str) -> str:
-    """``status``: of an orchestrator, if this PNode hosts nothing; ``reason``: why it could not be asked."""
+    """Returns the PNode's status sentence. ``status`` is an orchestrator's, for an idle PNode; ``reason`` says why it is unavailable."""
     if activity.quarantine is not None and activity.linked and not activity.departing:
         minutes = max(1, round(activity.quarantine.seconds / 60))
         lasts = f"{minutes} minutes" if minutes < 120 else f"{minutes / 60:.0f} hours"
@@ -133,7 +133,7 @@ def _home(activity: Activity) -> str:
 
 
 def member_sentence(activity: Activity, status: Status | None) -> str:
-    """Why a member of this PNode's group holds no part of a model. ``status``: as for :func:`sentence`."""
+    """Says why a machine of this PNode's group holds no partition of a model. ``status`` is an orchestrator's, if it is known."""
     if not activity.linked:
         return "the leader has no connection to an orchestrator"
     if activity.paused or activity.drained or activity.departing or activity.quarantine is not None:

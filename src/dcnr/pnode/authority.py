@@ -1,5 +1,4 @@
-"""Whether a PNode of a community obeys a command: it must come from an orchestrator of the charter, and a new epoch must be that of
-an ``Acquire`` entry which such an orchestrator has signed. Otherwise anybody could stop a session by inventing an epoch."""
+"""Authorization of the commands that a PNode receives in a community."""
 
 from __future__ import annotations
 
@@ -10,11 +9,12 @@ from dcnr.membership.community import Community
 from dcnr.protocol import messages as m
 
 _OF_PEERS = (m.TensorFrame, m.FrameAck, m.PartData)
-"""Messages that any member may send. All others are commands."""
+"""Message types that any member of the community may send. All others are commands, which only orchestrators may send."""
 
 
 class Authority:
-    """``orchestrators`` gives the linked orchestrators."""
+    """Checks that a command comes from an orchestrator of the charter, and that such an orchestrator has signed the ``Acquire`` entry of a
+    new epoch. Otherwise anybody could stop a session by inventing an epoch. ``orchestrators`` returns the connected ones."""
 
     def __init__(self, community: Community | None, orchestrators: Callable[[], Collection[PeerId]]) -> None:
         self._community = community
@@ -23,7 +23,7 @@ class Authority:
         """The newest proven epoch of each session, and the key of its author."""
 
     def refuses(self, peer: PeerId, message: m.Message) -> str:
-        """Why a message is ignored; '' = it is not."""
+        """Returns why a message is unauthorized and must be ignored; '' = it is authorized."""
         community = self._community
         if community is None or isinstance(message, _OF_PEERS):
             return ""
@@ -43,7 +43,7 @@ class Authority:
         return ""
 
     def forbids(self, network: NetworkId, dataset: DatasetId) -> str:
-        """Why the charter does not allow to train this network with these data; '' = it does, or there is none."""
+        """Returns why the charter forbids training this model on this dataset; '' = it is allowed, or there is no charter."""
         return "" if self._community is None else self._community.refuses(network, dataset)
 
     def key(self, session: SessionId) -> str:
@@ -51,7 +51,7 @@ class Authority:
         return self._known.get(session, (Epoch(0), ""))[1]
 
     def void(self, keys: Collection[str]) -> list[SessionId]:
-        """Forget the epochs that were proven by others than the orchestrators with these keys. Returns their sessions."""
+        """Forgets the epochs that were signed with other keys than these orchestrators'. Returns the affected sessions."""
         void = [session for session, (_, key) in self._known.items() if key not in keys]
         for session in void:
             del self._known[session]

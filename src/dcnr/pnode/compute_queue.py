@@ -1,4 +1,4 @@
-"""The queue of this PNode's compute worker: whose task is next, how long tasks take, and whether one hangs."""
+"""Scheduling of this PNode's compute thread: which session's task runs next, how long tasks take, and whether one hangs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.jobs import Ids, Job
 
 _SESSIONS_KEPT = 64
-"""Durations outlast the host, so that a slow PNode that counted as hanging once does not do so again in the next placement."""
+"""Number of sessions whose task durations are remembered. They outlast a host, so that a slow PNode is not taken for hung again."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -21,14 +21,14 @@ class RunningJob:
     job: Job
     since: Instant
     excused_s: float = 0.0
-    """Time since then that does not count as its age, because it is the first task of its kind and was using the CPU."""
+    """Seconds that do not count toward the job's age, because it is the first of its kind and was using the CPU."""
 
     def age_s(self, now: Instant) -> float:
         return now - self.since - self.excused_s
 
 
 class ComputeQueue:
-    """See the module's docstring. Effects are appended to ``out``."""
+    """Feeds the compute thread with the hosts' jobs, round-robin, and detects hung tasks. Effects are appended to ``out``."""
 
     def __init__(self, ids: Ids, limits: Limits, out: list[Effect]) -> None:
         self._ids = ids
@@ -40,7 +40,7 @@ class ComputeQueue:
         """Duration of the slowest finished task of each rank of a session, to recognise tasks that hang."""
 
     def dispatch(self, now: Instant, hosts: Iterable[Host]) -> None:
-        """Fill the queue of the worker. Sessions take turns, audits come last."""
+        """Fills the compute thread's queue. Sessions take turns, and audits come last."""
         while len(self._running) < self._limits.compute_queue:
             waiting = [host for host in hosts if host.accepted and host.has_job()]
             if not waiting:
@@ -55,7 +55,7 @@ class ComputeQueue:
             self._out.append(Compute(task=task, worker=0, what=job.build()))
 
     def finished(self, now: Instant, task: int) -> RunningJob:
-        """A task has returned."""
+        """Records the duration of a task that has returned, and returns its job."""
         running = self._running.pop(task)
         usual = self._usual_s[running.host.session] = self._usual_s.pop(running.host.session, {})
         usual[running.job.rank] = max(usual.get(running.job.rank, 0.0), now - running.since)
@@ -68,22 +68,22 @@ class ComputeQueue:
         return running
 
     def active(self, now: Instant) -> None:
-        """The running task uses the CPU. If none of its kind has finished yet, nothing says that it takes too long."""
+        """Notes that the running task uses the CPU. If none of its kind has finished yet, there is no basis for calling it too slow."""
         running = next(iter(self._running.values()), None)
         if running is not None and running.job.rank not in self._usual_s.get(running.host.session, {}):
             running.excused_s = min(now - running.since, self._limits.worker_first_result_s)
 
     def skip(self, gap_s: float) -> None:
-        """This process and its worker were paused, so that time does not count."""
+        """Discounts a period in which this whole process was suspended."""
         for running in self._running.values():
             running.since = Instant(running.since + gap_s)
 
     def busy(self) -> list[Host]:
-        """Hosts of tasks that have not returned."""
+        """Returns the hosts whose tasks have not returned."""
         return [running.host for running in self._running.values()]
 
     def oldest(self, now: Instant) -> tuple[float, float]:
-        """The age of the oldest task, for which all sessions wait, and how long such a task usually takes."""
+        """Returns the age of the oldest task, for which all sessions wait, and the usual duration of such a task, in seconds."""
         oldest = next(iter(self._running.values()), None)
         return (0.0, 0.0) if oldest is None else (oldest.age_s(now), self._usual(oldest))
 
@@ -91,7 +91,7 @@ class ComputeQueue:
         return self._usual_s.get(running.host.session, {}).get(running.job.rank, 0.0)
 
     def hanging(self, now: Instant) -> SessionId | None:
-        """A session that has left, but whose task will never return. A hanging kernel cannot be stopped, and all others wait for it."""
+        """Returns a dropped session whose task will never return, if any. A hung kernel cannot be stopped, and blocks all sessions."""
         limits = self._limits
         age_s, usual_s = self.oldest(now)
         if age_s <= limits.task_hopeless_factor * max(limits.task_age_factor * usual_s, limits.task_age_floor_s):

@@ -1,4 +1,4 @@
-"""What a PNode knows of a continued store, and passes on to orchestrators (:mod:`dcnr.session.lineage`)."""
+"""Spreads the news that a mirror has replaced (*continued*) a lost store (:mod:`dcnr.session.lineage`)."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from dcnr.session.lineage import stores_in
 from dcnr.session.log import signed_from_json, signed_to_json
 
 CONTINUATION = "continuation.json"
-"""Its key in the home."""
+"""File in the home that holds the signed statement about the store's continuation."""
 
 
 class Continuation:
-    """``stored`` is the content of :data:`CONTINUATION`. ``community``: its id, or ''. Effects are appended to ``out``."""
+    """Persists the signed statement that a mirror has replaced the store, which heartbeats pass on. ``stored`` is the file's content."""
 
     def __init__(self, stored: bytes | None, community: str, out: list[Effect]) -> None:
         self._community = community
         self._out = out
         self.statement: tuple[m.Signed, ...] = ()
-        with suppress(ValueError, TypeError):  # Orchestrators say it again.
+        with suppress(ValueError, TypeError):  # Orchestrators will send it again.
             self.statement = (signed_from_json(json.loads(stored or b"")),)
 
     def heard(self, statements: tuple[m.Signed, ...]) -> bool:
-        """Keep what an orchestrator says, unless its store is known to be continued itself. Returns whether it is news."""
+        """Stores an orchestrator's statement, unless its store is known to have been replaced itself. Returns whether it is new."""
         stores = stores_in(statements[0].body, self._community) if statements else ()
         if not stores or not statements[0].body.isascii():
             return False

@@ -1,7 +1,4 @@
-"""The fence of a PNode: for each session the highest epoch that it has accepted. Commands of older epochs are refused.
-
-It is written to the home before anything follows from it, so it also holds after a restart.
-"""
+"""Fencing: a PNode records the highest epoch that it has accepted for each session, and refuses commands of older epochs."""
 
 from __future__ import annotations
 
@@ -16,12 +13,12 @@ from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 
 FENCE = "fence.json"
-"""Its key in the home."""
+"""File in the home that holds the fence."""
 
 
 @dataclass(slots=True, kw_only=True)
 class FenceEntry:
-    """The newest accepted epoch of a session, its owner, and the newest ticket."""
+    """The newest accepted epoch of a session, its owner, and the instance of the newest ticket."""
 
     epoch: Epoch
     owner: PeerId
@@ -31,7 +28,7 @@ class FenceEntry:
 
 
 class Fence:
-    """``stored`` is the content of :data:`FENCE`. Effects are appended to ``out``."""
+    """The highest accepted epoch of each session, written ahead of its effects to survive a restart. ``stored`` is the file's content."""
 
     def __init__(self, stored: bytes | None, out: list[Effect]) -> None:
         self._out = out
@@ -46,7 +43,7 @@ class Fence:
         return self._entries.get(session)
 
     def raise_to(self, session: SessionId, epoch: Epoch, owner: PeerId, instance: int, key: str) -> Asked[str | None]:
-        """Persist the fence. The answer is ``None``, or the reason of a failure. There is one write at a time."""
+        """Raises and persists the fence, one write at a time. The result is ``None``, or the reason of a failure."""
         self._entries[session] = FenceEntry(epoch=epoch, owner=owner, instance=instance, key=key)
         return Asked(self._written)
 
@@ -63,7 +60,7 @@ class Fence:
         self._out.append(Persist(key=FENCE, data=data))
 
     def void(self, keys: Collection[str]) -> list[SessionId]:
-        """Forget the fences that were raised by others than the orchestrators with these keys. Returns their sessions."""
+        """Forgets the fences that were raised with other keys than these orchestrators'. Returns the affected sessions."""
         void = [session for session, entry in self._entries.items() if entry.key and entry.key not in keys]
         for session in void:
             del self._entries[session]
@@ -72,7 +69,7 @@ class Fence:
         return void
 
     def persisted(self, reason: str | None) -> None:
-        """The home has answered: with None, or with the reason of a failure."""
+        """Handles the outcome of the running write: ``reason`` is ``None`` on success."""
         waiting, self._persisting = self._persisting or [], None
         if self._persist_next:
             self._persist()
@@ -84,7 +81,7 @@ class Fence:
         return fence is not None and epoch < fence.epoch
 
     def refuses(self, peer: PeerId, session: SessionId, epoch: Epoch) -> bool:
-        """Answer a stale command with the current epoch."""
+        """Returns whether a command's epoch is stale, and if so tells its sender the current epoch."""
         if not self.is_stale(session, epoch):
             return False
         fence = self._entries[session]

@@ -1,5 +1,4 @@
-"""When this PNode hands over what it hosts: its process is to end, a producer of the community has drained it, or the volunteer has
-paused it."""
+"""Graceful handover of a PNode's work when it shuts down, a producer of the community drains it, or the volunteer pauses it."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from dcnr.protocol import messages as m
 
 
 class Handover:
-    """See the module's docstring. ``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
+    """Tracks shutdown, drain and pause, and their deadlines. ``announce`` tells the orchestrators of a change."""
 
     def __init__(
         self, hosts: Hosts, links: LinkManager, limits: Limits, out: list[Effect], announce: Callable[[], None]
@@ -25,16 +24,16 @@ class Handover:
         self._out = out
         self._announce = announce
         self.ended = False
-        """The process is ending."""
+        """Whether the process has begun to exit."""
         self.reason = ""
-        """Why the process is to end when it has handed over what it hosts; '' = it is not."""
+        """Why the process will exit after the handover; '' = no shutdown was requested."""
         self._end_by: Instant | None = None
         self.drained = False
         self.paused = False
         self._stop_by: Instant | None = None
-        """While it is paused: when it gives up what has not moved elsewhere."""
+        """Deadline at which a paused PNode drops the sessions that have not moved elsewhere."""
         self.stopped = False
-        """It is paused and has given that up."""
+        """Whether the paused PNode has dropped its remaining sessions."""
         self._staying: set[SessionId] = set()
         """Sessions that cannot move elsewhere, for which a leaving PNode does not wait."""
 
@@ -44,7 +43,7 @@ class Handover:
 
     @property
     def away(self) -> str:
-        """Why this PNode takes nothing new, for others; '' = it does."""
+        """Why this PNode accepts no new work, worded for other peers; '' = it accepts work."""
         if self.paused:
             return "its owner has paused this PNode"
         return "this PNode ends" if self.reason else "this PNode is drained" if self.drained else ""
@@ -59,7 +58,7 @@ class Handover:
         self._announce()
 
     def depart(self, now: Instant, reason: str) -> None:
-        """End when everything that is trained here has moved elsewhere; at the second request, end at once."""
+        """Starts a graceful shutdown, which ends when all training sessions have moved away. A second request exits at once."""
         if self.reason:
             self.end(reason)
             return
@@ -71,7 +70,7 @@ class Handover:
         self._announce()
 
     def move_refused(self, session: SessionId) -> None:
-        """There is no other place for a session."""
+        """Stops waiting for a session for which the owner has found no other PNode."""
         self._staying.add(session)
 
     def _waits_for(self) -> set[SessionId]:
@@ -88,7 +87,7 @@ class Handover:
         by = self._stop_by
         if self.ended or by is None or not self._hosts or (by > now and self._waits_for()):
             return
-        # The volunteer needs the machine, so give up what has no other place, as a PNode does that ends.
+        # The volunteer needs the machine, so drop the sessions that could not move, as a shutdown would.
         self.stopped = True
         for host in list(self._hosts.values()):
             self._hosts.drop(host)

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class HomeCollector:
-    """See the module's docstring. ``orchestrators`` gives the linked ones. Effects are appended to ``out``."""
+    """Garbage collector of the home folder. ``orchestrators`` returns the connected ones. Effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class HomeCollector:
         self._orchestrators, self._limits, self._out = orchestrators, limits, out
         self._scan = HomeScanned()
         self._scan_at: Instant | None = Instant(0.0)
-        """``None`` while a scan is running."""
+        """Time of the next scan of the home; ``None`` while one is running."""
         self._reported: tuple[list[SessionId], list[Sha256]] = [], []
         self._report_at = Instant(0.0)
         self._reports = 0
@@ -50,13 +50,13 @@ class HomeCollector:
         return self._scan.problem
 
     def time_passed(self, now: Instant) -> None:
-        """Called at least with every heartbeat."""
+        """Starts a scan of the home if one is due. Called at least with every heartbeat."""
         if self._scan_at is not None and self._scan_at <= now:
             self._scan_at = None
             self._out.append(ScanHome())
 
     def link_up(self, now: Instant) -> None:
-        """An orchestrator has connected, which has not seen the inventory."""
+        """Schedules the inventory again, because an orchestrator that has not seen it has connected."""
         self._report_at = now
         self._report(now)
 
@@ -87,7 +87,7 @@ class HomeCollector:
         return due
 
     def unneeded(self, peer: PeerId, message: m.Unneeded) -> None:
-        """Delete what an orchestrator names, unless it has come into use again."""
+        """Deletes the files that an orchestrator has declared unneeded, unless they have come into use again."""
         ages_s = self._scan.sessions
         for each in message.ended:
             if (
@@ -100,7 +100,7 @@ class HomeCollector:
             if ages_s.get(session, 0.0) > self._limits.home_dormant_s and not self._uses(session):
                 agreed = self._dormant.setdefault(session, set())
                 agreed.add(peer)
-                if agreed.issuperset(self._orchestrators()):  # One with another store may be running it.
+                if agreed.issuperset(self._orchestrators()):  # An orchestrator with another store may be running it.
                     self._hosts.purge(session)
         named = set(message.objects)
         if objects := tuple(sha256 for sha256 in self._unused_objects() if sha256 in named):
@@ -112,18 +112,18 @@ class HomeCollector:
         return session in self._hosts or session in self._contributors or session in retired
 
     def _unused_objects(self) -> list[Sha256]:
-        """Nothing here knows which shards a session reads, so all are in use while there is one."""
+        """Returns the cached weights and dataset shards that are not in use. While any session is here, all shards count as used."""
         served = self._servings.weights()
         shards = () if self._hosts or self._contributors else self._scan.shards
         return [*(sha256 for sha256 in self._scan.weights if sha256 not in served), *shards]
 
 
 def _is_transient(name: SessionId) -> bool:
-    """Whether the files under a name are only needed while this PNode works on them: those of audits, and the slices of sums and updates."""
+    """Whether the files under a name are needed only during the work on them: those of audits, and shards of gradients and updates."""
     return is_temporary(name) or name.endswith(SHARED)
 
 
 def _page(items: Sequence[T], size: int, number: int) -> tuple[T, ...]:
-    """At most ``size`` of the items. Consecutive numbers go through all of them."""
+    """Returns a rotating page of at most ``size`` items. Consecutive values of ``number`` cover all items."""
     start = number * size % len(items) if len(items) > size else 0
     return (*items[start:], *items[:start])[:size]

@@ -1,4 +1,4 @@
-"""The tasks for a PNode's worker, their order, and the states that they use."""
+"""Jobs for a PNode's compute thread, their priorities, and the records of hosted VNode states."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dcnr.pnode import tasks
 from dcnr.protocol import messages as m
 
 CONTROL, BACKWARD, FORWARD = 0, 1, 2
-"""Order on a compute worker: state and updates, then backward, then forward; each by (step, microbatch)."""
+"""Job priorities: state handling and optimizer steps first, then backward before forward (as in 1F1B); ties by (step, microbatch)."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -29,25 +29,25 @@ class Job:
 
 @dataclass(slots=True, kw_only=True)
 class HostedState:
-    """A VNode's state on this PNode. ``updates`` False: it never changes, so it has no version."""
+    """Record of a VNode's weights and optimizer state on this PNode. ``updates`` False: it is frozen, so it has no version."""
 
     ref: m.StateRef
     updates: bool
     version: int
     handle: Handle | None = None
     segments: frozenset[int] = frozenset()
-    """Segments here that read it. All of them must have finished M microbatches before it is updated."""
+    """Local segments that read this state. All must have finished every microbatch of a step before its optimizer step."""
     elsewhere: bool = False
-    """It is in the process that updates the complete model."""
+    """Whether the state is loaded in the updater's worker process, and therefore has no handle here."""
 
     @property
     def here(self) -> bool:
-        """Whether it is loaded."""
+        """Whether the state is loaded, in this process or in the updater's worker process."""
         return self.elsewhere or self.handle is not None
 
 
 class Ids:
-    """Numbers for tasks and transfers, unique in a process."""
+    """Generator of ids for tasks and transfers, unique in a process."""
 
     def __init__(self) -> None:
         self._last = 0

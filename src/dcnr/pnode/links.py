@@ -1,4 +1,4 @@
-"""The links of a PNode: which peers it dials, when it tries again, and which orchestrators it knows."""
+"""A PNode's connections: which peers it dials, its reconnection backoff, and which orchestrators it knows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dcnr.protocol import messages as m
 
 @dataclass(slots=True, kw_only=True)
 class LinkState:
-    """The state of the link to a peer or, with an empty ``peer``, to a bootstrap address."""
+    """State of the connection to a peer or to a bootstrap address."""
 
     addresses: tuple[str, ...]
     up: bool = False
@@ -25,15 +25,15 @@ class LinkState:
     dial_at: Instant | None = None
     pause_s: float
     missed_since: Instant | None = None
-    """Since when a frame has waited for a link to it."""
+    """Time since which a frame has been waiting for a connection to this peer."""
     reason: str = ""
-    """Why it could not be reached the last time."""
+    """Reason for the last failure to reach this peer."""
     address: str = ""
-    """By which an orchestrator was reached the last time."""
+    """Address at which this orchestrator was last reached."""
 
 
 class LinkManager:
-    """``bootstrap`` are addresses of orchestrators, ``seed`` determines the pauses. Effects are appended to ``out``."""
+    """Dials peers and orchestrators, with exponential backoff. ``bootstrap`` are addresses of orchestrators; ``seed`` seeds the jitter."""
 
     def __init__(self, *, bootstrap: tuple[str, ...], limits: Limits, seed: int, out: list[Effect]) -> None:
         self._limits = limits
@@ -44,23 +44,23 @@ class LinkManager:
         self._away: set[str] = set()
         """Bootstrap addresses that are unreachable, already reported."""
         self.away = ""
-        """Why an orchestrator could not be reached the last time."""
+        """Reason for the last failed attempt to reach an orchestrator."""
         self._links: dict[PeerId, LinkState] = {}
         self._given = frozenset(bootstrap)
-        """Addresses from ``--bootstrap``, which are always tried again. Other orchestrators are tried as long as one names them."""
+        """Addresses from ``--bootstrap``, which are retried forever. Other orchestrators are dialed as long as an orchestrator names them."""
 
     def _link(self, addresses: tuple[str, ...], dial_at: Instant | None) -> LinkState:
         return LinkState(addresses=addresses, dial_at=dial_at, pause_s=self._limits.redial_first_s)
 
     def deadline(self, wanted: Collection[PeerId]) -> list[Instant | None]:
-        """When something has to be dialled. ``wanted``: the peers that frames wait for."""
+        """Returns the times of the pending dial attempts. ``wanted``: the peers that frames are waiting for."""
         return [
             *(x.dial_at for p, x in self._links.items() if p in wanted and not x.up and not x.dialling),
             *(x.dial_at for a, x in self._bootstrap_links.items() if not x.dialling and not self._linked(a)),
         ]
 
     def dial(self, now: Instant, wanted: Collection[PeerId]) -> None:
-        """Open links to the peers ``wanted``, and to orchestrators at their bootstrap addresses."""
+        """Dials the peers ``wanted``, and the orchestrators at their bootstrap addresses, as far as the backoff allows."""
         for peer, link in self._links.items():
             if link.up or peer not in wanted:
                 link.missed_since = None
@@ -86,20 +86,20 @@ class LinkManager:
         link.pause_s = min(2 * link.pause_s, self._limits.redial_most_s)
 
     def orchestrators(self) -> list[PeerId]:
-        """Those that are linked."""
+        """Returns the connected orchestrators."""
         return [p for p in self._bootstrap.values() if p is not None and p in self._links and self._links[p].up]
 
     def known(self) -> tuple[str, ...]:
-        """Addresses of all orchestrators that are known, linked ones first."""
+        """Returns the addresses of all known orchestrators, connected ones first."""
         return tuple(sorted(self._bootstrap, key=lambda address: (not self._linked(address), address)))
 
     def linked_addresses(self) -> tuple[str, ...]:
-        """Addresses of the linked orchestrators, those first by which the links were opened: an orchestrator may have moved."""
+        """Returns the addresses of connected orchestrators, first those that the connections use: an orchestrator may have moved."""
         used = {link.address for link in self._links.values()}
         return tuple(sorted(filter(self._linked, self._bootstrap), key=lambda address: address not in used))
 
     def missed(self, now: Instant) -> tuple[PeerId, ...]:
-        """Peers for which a frame has waited too long."""
+        """Returns the peers that have been unreachable for ``link_grace_s`` while a frame waited for them."""
         return tuple(
             peer
             for peer, link in self._links.items()
@@ -107,7 +107,7 @@ class LinkManager:
         )
 
     def reason(self, peer: PeerId) -> str:
-        """Why there is no link to a peer."""
+        """Returns why there is no connection to a peer."""
         return self._links[peer].reason
 
     def up(self, now: Instant, event: LinkUp) -> None:
@@ -159,12 +159,12 @@ class LinkManager:
         self._back_off(now, link)
 
     def know(self, neighbour: m.Neighbour) -> None:
-        """A ticket names a neighbour and its current addresses."""
+        """Records the current addresses of a neighbor that a ticket names."""
         link = self._links.setdefault(neighbour.peer, self._link(neighbour.addresses, None))
         link.addresses = neighbour.addresses
 
     def moved(self, message: m.NewAddresses) -> None:
-        """A neighbour has other addresses than before. If it has a link through a relay, a direct address replaces it."""
+        """Records a neighbor's new addresses. If it is connected through a relay, a direct connection replaces that one."""
         link = self._links.get(message.peer)
         if link is None:
             return
@@ -175,7 +175,7 @@ class LinkManager:
             link.dial_at = None
 
     def meet(self, now: Instant, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Keep links to all orchestrators that one of them names, because any of them can take a session over."""
+        """Connects to all orchestrators that the orchestrator ``peer`` names, because any of them can take a session over."""
         if peer not in self.orchestrators():
             return
         for address in [a for a in self._bootstrap if a not in self._given and a not in addresses]:

@@ -1,4 +1,4 @@
-"""The root machine of a PNode: gives each event to the part that it is for, and tells orchestrators regularly that this PNode lives."""
+"""The root state machine of a PNode: routes each event to the responsible component, and sends heartbeats to the orchestrators."""
 
 from __future__ import annotations
 
@@ -68,14 +68,13 @@ from dcnr.protocol.messages import FrameStatus
 from dcnr.session.dataset import is_sha256
 
 _COMPLETE_EVERY = 20
-"""Every so many heartbeats also say what rarely changes."""
+"""Period, in heartbeats, at which the fields that rarely change are included."""
 
 
 class PNodeMachine:
-    """Decides for one PNode. See :mod:`dcnr.machine`.
+    """The state machine (:mod:`dcnr.machine`) of one PNode.
 
-    ``fence`` is the content of :data:`~dcnr.pnode.fence.FENCE` in the home, ``continuation`` that of
-    :data:`~dcnr.pnode.continuation.CONTINUATION`. ``bootstrap`` are addresses of orchestrators.
+    ``fence`` and ``continuation`` are the contents of these files in the home. ``bootstrap`` are addresses of orchestrators.
     """
 
     def __init__(
@@ -92,7 +91,7 @@ class PNodeMachine:
         presence: Presence | None = None,
         continuation: bytes | None = None,
     ) -> None:
-        """``community``: the one that the PNode has joined; ``None`` = a network without identities, and without ``presence``."""
+        """``community`` is the community that the PNode has joined; ``None`` = a network without identities, and without ``presence``."""
         self.peer = peer
         self.incarnation = incarnation
         self.limits = limits
@@ -104,15 +103,15 @@ class PNodeMachine:
         self._repeat_at: Instant | None = None
         self._frames_at: Instant | None = None
         self._quarantine: tuple[m.Quarantined, Instant] | None = None
-        """The newest one, and its end."""
+        """The most recent quarantine, and the time at which it ends."""
         self._restart: tuple[m.WorkerRestart, ...] = ()
         """The newest restart of a worker, if there was one."""
         self._restart_at = Instant(0.0)
         self.hung = ""
-        """Why the process has ended, if it should start again: its compute thread hangs."""
+        """Set to the reason if the process exits because its compute thread hangs, and should be restarted."""
         self._flows = Flows()
         self.flows = self._flows.everywhere
-        """Those that have not ended, for the simulator."""
+        """All running flows of this PNode, which the simulator inspects."""
         ids = self._ids = Ids()
         self._compute_queue = ComputeQueue(ids, limits, self._out)
         self._links = LinkManager(bootstrap=bootstrap, limits=limits, seed=seed, out=self._out)
@@ -241,12 +240,12 @@ class PNodeMachine:
         return min((time for time in times if time is not None), default=None)
 
     def check_frame(self, peer: PeerId, frame: m.TensorFrame) -> str | None:
-        """Why a frame's bytes are not kept; '' = they are. A refused frame is delivered with handle 0 and answered."""
+        """Returns why an incoming frame's payload is dropped; ``None`` = it is kept. A refused frame is still delivered, with handle 0."""
         status, reason = self._status(peer, frame)
         return None if status is FrameStatus.ACCEPTED else f"{status.name}: {reason}"
 
     def activity(self) -> Activity:
-        """What this PNode does, for the volunteer."""
+        """Returns a summary of this PNode's work, for the volunteer's display."""
         hosted = {
             h.session: (
                 h.tickets.model_name or h.network.definition.name,
@@ -278,7 +277,7 @@ class PNodeMachine:
         )
 
     def _restarted(self, session: SessionId, reason: str) -> None:
-        """A worker process is replaced. Orchestrators hear it at once, before the failures that follow from it."""
+        """Reports the restart of a worker process. Orchestrators are told at once, before the failures that follow from it."""
         number = 1 + sum(restart.number for restart in self._restart)
         self._restart = (m.WorkerRestart(number=number, session=session, reason=reason),)
         self._restart_at = self._now
@@ -318,7 +317,7 @@ class PNodeMachine:
         self._hosts.expire()
 
     def _peers_to_dial(self) -> set[PeerId]:
-        """Open links to peers that a frame waits for. Orchestrators are reached at their bootstrap addresses."""
+        """Returns the peers that frames or split inference models wait for. Orchestrators are reached at their bootstrap addresses."""
         return {peer for h in self._hosts.values() for peer in h.outbox.waits_for()} | self._servings.neighbours()
 
     def _heartbeat(self, *, complete: bool = False) -> None:
@@ -365,7 +364,7 @@ class PNodeMachine:
     def _link_up(self, event: LinkUp) -> None:
         self._links.up(self._now, event)
         if event.role == "orchestrator":
-            # A quarantine may have ended while this machine slept. If not, that is said on the new link.
+            # A quarantine may have ended while this machine slept. If not, the orchestrator repeats it on the new connection.
             if self._quarantine is not None:
                 self._quarantine = self._quarantine[0], self._now
             self._home.link_up(self._now)
@@ -517,7 +516,7 @@ class PNodeMachine:
                 self._out.append(Emit(kind="unexpected_message", data=unknown))
 
     def _community_changed(self, peer: PeerId, news: m.CommunityNews) -> None:
-        """The charter or the exclusions may have changed."""
+        """Applies new versions of the charter and the exclusion lists, and drops what removed orchestrators had ordered."""
         community = self._community
         if community is None:
             return
@@ -537,7 +536,7 @@ class PNodeMachine:
         self._remember()
 
     def _remember(self) -> None:
-        """Keep what the next start needs to find the community without its invite."""
+        """Persists what the next start needs to find the community without its invite."""
         if self._community is None:
             return
         data = remembered(self._community, self._links.known())

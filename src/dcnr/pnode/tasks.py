@@ -1,8 +1,8 @@
-"""The tasks of a compute worker, which refer to data by handles. A worker runs its tasks in the given order.
+"""The tasks that a pipeline stage runs on the compute thread, in the given order. They refer to data by handles.
 
-``states`` are handles of VNode states (weights, running gradient sums, optimizer state). A task reads the states it
-names, except :class:`Load` (creates), :class:`Backward` (adds to the gradient sums), :class:`Update` (writes).
-Every TensorRef and handle in a result counts as one reference, which the machine releases with ``Release``.
+``states`` are handles of VNode states (weights, accumulated gradients, optimizer state). A task only reads them, except :class:`Load`
+(creates), :class:`Backward` (accumulates gradients) and :class:`Update` (writes). Every TensorRef and handle in a result counts as one
+reference, which the state machine releases with ``Release``.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ States = tuple[tuple[VNodeId, Handle], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """Create a VNode's state from the bytes of a state object or, with ``source`` None, its initial state.
+    """Create a VNode's state from a state object or, with ``source`` None, its initial state. Result: :class:`Loaded`.
 
-    The bytes must contain exactly the tensors that definition and recipe require.
-    ``training`` False = weights only. Result: :class:`Loaded`.
+    The object must contain exactly the tensors that model and recipe require. ``training`` False = weights only.
     """
 
     network: Network
@@ -33,25 +32,24 @@ class Load:
     source: Handle | None
     training: bool
     begin: bool = False
-    """Use only the weights of the object, with a new optimizer state: it may be that of another session."""
+    """Whether to take only the object's weights, with a fresh optimizer state: the object may come from another session."""
     hashes: bool = False
-    """Hash the state, as it would be stored."""
+    """Whether to return the hash that the state would have as a stored object."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded:
     state: Handle
     sha256: Sha256 = Sha256("")
-    """With ``Load.hashes``: of the state object."""
+    """Hash of the state object, if ``Load.hashes`` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forward:
-    """Run a segment's forward on one microbatch. Result: :class:`ForwardDone`.
+    """Run a segment's forward pass on one microbatch. Result: :class:`ForwardDone`.
 
-    ``inputs`` in the order: ``segment.in_edges``, then ``segment.inputs``, then the target of each of
-    ``segment.costs`` (left out where ``targets`` is False: serving without costs). ``first_row`` is the position in the batch of
-    the first row (dropout masks follow from (seed, VNode, step, row)). ``valid_targets`` per cost, of the whole step.
+    ``inputs`` are ``segment.in_edges``, then ``segment.inputs``, then the target of each of ``segment.costs``. ``first_row`` is the first
+    example's position in the batch, on which dropout masks depend. ``valid_targets``: per loss, counted over the whole step.
     """
 
     network: Network
@@ -65,19 +63,19 @@ class Forward:
     first_row: int
     training: bool
     results: tuple[tuple[VNodeId, int, bool], ...] = ()
-    """For serving: the requested outputs, as (node, slot, whether only the last position of axis 1 is needed)."""
+    """Outputs that an inference request wants, as (node, slot, whether only the last position of axis 1 is needed)."""
     top_k: int = 0
-    """For evaluation: count the targets that have the highest score, and those among the ``top_k`` highest; 0 = do not."""
+    """The k for an evaluation's top-1 and top-k accuracy counts; 0 = do not count."""
     measured: tuple[TensorRef, ...] = ()
-    """Inputs whose measures are wanted."""
+    """Received activations whose norm and direction the anomaly detector needs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForwardDone:
-    """``outputs``: one per ``segment.out_edges``, with digests; ``results``: the same per requested result.
+    """Result of a forward pass: ``outputs`` per ``segment.out_edges``, and ``results`` per requested output, both with digests.
 
-    ``saved`` is the data for backward, ``None`` if there is no backward. ``losses``: one per ``segment.costs``, unweighted.
-    ``squares``: in training, per activation that a metric of the network names, the metric and its sum of squares.
+    ``saved`` is the autograd graph, ``None`` if there is no backward pass. ``losses``: one per ``segment.costs``, unweighted. ``squares``:
+    in training, the sum of squares of each activation that a metric of the model names.
     """
 
     outputs: tuple[TensorRef, ...]
@@ -87,17 +85,17 @@ class ForwardDone:
     seconds: float
     squares: tuple[MetricValue, ...] = ()
     correct: tuple[tuple[int, ...], ...] = ()
-    """With ``Forward.top_k``: one per ``segment.costs``, see :class:`~dcnr.protocol.messages.Loss`."""
+    """Top-1 and top-k hit counts for each of ``segment.costs``, if ``Forward.top_k`` is set."""
     measures: tuple[TensorMeasure, ...] = ()
-    """One per ``Forward.measured``."""
+    """Norm and direction of each tensor in ``Forward.measured``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backward:
-    """Local vector-Jacobian product of a segment. Adds weight gradients to the running sums of ``step`` in
-    ``states`` (microbatch 0 sets them), one sum per use of a tied weight. Takes over ``saved``'s count. Result: :class:`BackwardDone`.
-    ``grads`` in the order of ``segment.grads_in``. Where the recipe computes weight gradients apart from backward, this
-    keeps what they are made of; before it returns, the sums hold those of all but the last ``apart_most`` microbatches.
+    """Run a segment's backward pass on one microbatch, with gradient accumulation in ``states``. Result: :class:`BackwardDone`.
+
+    Microbatch 0 starts the sums, one per use of a tied weight. ``grads`` follow ``segment.grads_in``. Takes over the reference of
+    ``saved``. If the recipe defers weight gradients, at most those of the last ``apart_most`` microbatches are pending on return.
     """
 
     network: Network
@@ -109,22 +107,22 @@ class Backward:
     microbatch: int
     apart_most: int = 0
     measured: tuple[TensorRef, ...] = ()
-    """Gradients whose measures are wanted."""
+    """Received gradients whose norm the anomaly detector needs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackwardDone:
-    """``grads``: one per ``segment.grads_out``, with digests."""
+    """Result of a backward pass: one input gradient per ``segment.grads_out``, with digests."""
 
     grads: tuple[TensorRef, ...]
     seconds: float
     measures: tuple[TensorMeasure, ...] = ()
-    """One per ``Backward.measured``."""
+    """Norm of each tensor in ``Backward.measured``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summarize:
-    """SessionState the uses of each state (order of ``nodes``) and sum the squares in float64. Result: :class:`Summarized`."""
+    """Compute each VNode's squared gradient norm for clipping, in float64, over all its uses. Result: :class:`Summarized`."""
 
     network: Network
     states: States
@@ -133,16 +131,16 @@ class Summarize:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summarized:
-    """(VNode, sum of squares, finite) in the order of ``states``."""
+    """Result of :class:`Summarize`: (VNode, squared gradient norm, whether it is finite), in the order of ``states``."""
 
     summaries: tuple[tuple[VNodeId, float, bool], ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Update:
-    """Scale the summed gradients, apply each VNode's optimizer. Result: :class:`UpdateDone`.
+    """Run the optimizer step of each VNode on its accumulated, clipped gradients. Result: :class:`UpdateDone`.
 
-    ``grad_scale`` is the step's one factor. Where the recipe clips by VNode it is 1, and is multiplied by each VNode's own.
+    ``grad_scale`` is the step's global clipping factor. If the recipe clips per VNode it is 1, and is multiplied by each VNode's own.
     """
 
     network: Network
@@ -151,24 +149,23 @@ class Update:
     step: int
     grad_scale: float
     hashes: bool = False
-    """Hash the new states, as they would be stored."""
+    """Whether to return the hashes that the new states would have as stored objects."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateDone:
-    """VNodes whose new weights are not finite, and values of the network's metrics here."""
+    """Result of an optimizer step: the VNodes whose new weights are not finite, and the values of the model's metrics on this PNode."""
 
     not_finite: tuple[VNodeId, ...]
     seconds: float
     metrics: tuple[MetricValue, ...] = ()
     hashes: tuple[tuple[VNodeId, Sha256], ...] = ()
-    """With ``Update.hashes``: of the state object of each VNode."""
+    """Hash of each VNode's state object, if ``Update.hashes`` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """The current states as objects that later updates do not change. Result: :class:`SnapshotDone`; each handle is passed to a
-    ``Keep`` effect."""
+    """Take copy-on-write snapshots of the states. Result: :class:`SnapshotDone`, whose handles are passed to ``Keep`` effects."""
 
     states: States
 
@@ -180,7 +177,7 @@ class SnapshotDone:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compare:
-    """Measure how far each of ``theirs`` is from the one of ``ours`` at the same place. Result: :class:`CompareDone`."""
+    """Measure the deviation of each tensor in ``theirs`` from its counterpart in ``ours``. Result: :class:`CompareDone`."""
 
     ours: tuple[TensorRef, ...]
     theirs: tuple[TensorRef, ...]
@@ -192,7 +189,7 @@ class CompareDone:
 
 
 def handles_of(result: object) -> tuple[Handle, ...]:
-    """All handles in a result."""
+    """Returns all handles in the result of a task."""
     match result:
         case Loaded(state=state):
             return (state,)
@@ -212,7 +209,7 @@ Task = Load | Forward | Backward | Summarize | Update | Snapshot | Compare
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeptObject:
-    """The name of a stored snapshot."""
+    """Hash and size of an object in the home."""
 
     sha256: Sha256
     size_bytes: int

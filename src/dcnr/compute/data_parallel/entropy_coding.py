@@ -1,10 +1,8 @@
-"""Entropy coding of arrays of whole numbers.
+"""Entropy coding of integer arrays. The bytes may differ between versions of Zstandard; the decoded integers do not.
 
-Numbers are coded in blocks, so that the code follows their size from one tensor to the next. Signed numbers are folded to 0, -1, 1, -2, ...
-("zigzag"), which makes the high bytes of small numbers zero. A block begins with a byte that says how many bytes its largest number has.
-Then come the lowest bytes of all its numbers, the second bytes, and so on: each such plane as its length in four bytes and a Zstandard frame.
-
-The bytes may differ between versions of the library; the numbers do not.
+Integers are coded in blocks, so that the code adapts to their size. Signed ones are zigzag-encoded (0, -1, 1, -2, ...), which makes the
+high bytes of small values zero. A block begins with one byte, the number of bytes of its largest value. Then come the lowest bytes of all
+its values, the second bytes, and so on: each such plane as its length in four bytes and a Zstandard frame.
 """
 
 from __future__ import annotations
@@ -18,13 +16,13 @@ import zstandard
 Array = np.ndarray[Any, Any]
 
 _BLOCK: Final = 1 << 17
-"""Numbers that are coded together. A plane is then one block of Zstandard, with one Huffman code."""
+"""Number of integers that are coded together. A byte plane is then one Zstandard block, with one Huffman code."""
 _LEVEL: Final = 1
-"""The fastest one with Huffman codes. It also finds rows of zeros, and gradients have few other repetitions."""
+"""Zstandard level: the fastest with Huffman codes. It also finds rows of zeros, and gradients have few other repetitions."""
 
 
 def encode(numbers: Array) -> Iterator[bytes]:
-    """The code of an array of integers with one axis, in pieces. It does not say how many there are, nor whether they have signs."""
+    """Yields the compressed bytes of a one-dimensional integer array. They record neither its length nor its signedness."""
     compressor = zstandard.ZstdCompressor(level=_LEVEL)
     for first in range(0, len(numbers), _BLOCK):
         block = numbers[first : first + _BLOCK]
@@ -47,24 +45,21 @@ def encode(numbers: Array) -> Iterator[bytes]:
 
 
 class EntropyDecoder:
-    """Reads arrays from their codes, one after another. Whatever the bytes are, it needs no more memory than the arrays and one block.
-
-    Its methods raise ``ValueError``.
-    """
+    """Decodes consecutive integer arrays. Any input needs at most the memory of the arrays and one block; bad input raises ``ValueError``."""
 
     def __init__(self, data: memoryview) -> None:
         self._rest = data
         self._decompressor = zstandard.ZstdDecompressor()
 
     def numbers(self, count: int, dtype: str) -> Array:
-        """The next array."""
+        """Decodes the next array, of ``count`` integers."""
         numbers = np.empty(count, dtype)
         for first in range(0, count, _BLOCK):
             self._fill(numbers[first : first + _BLOCK])
         return numbers
 
     def end(self) -> None:
-        """There must be nothing more."""
+        """Raises ``ValueError`` if bytes are left over."""
         if self._rest:
             raise ValueError(f"found {len(self._rest)} bytes after its end")
 
@@ -103,5 +98,5 @@ class EntropyDecoder:
 
 
 def _item_bytes(planes: int) -> int:
-    """Of the smallest dtype with this many bytes. The arithmetic on a block is faster in it."""
+    """Returns the item size of the smallest integer dtype with at least ``planes`` bytes, in which arithmetic on a block is fastest."""
     return next(size for size in (1, 2, 4, 8) if size >= planes)

@@ -1,10 +1,8 @@
-"""Runs the tasks of :mod:`dcnr.pnode.data_parallel.tasks` on a complete model, whose weights are in memory once for all threads.
+"""Runs the tasks of data-parallel training (:mod:`dcnr.pnode.data_parallel.tasks`) on a whole model, whose weights all threads share.
 
-The gradient of a microbatch waits until its PNode gets the credit for it: a microbatch that others have computed, too, must be in one sum
-only. Whatever the grouping of microbatches, the sum of all has the same bits (:mod:`dcnr.compute.quantization`).
-
-This module knows which microbatch is where. The tensors are in *parts* (:mod:`dcnr.compute.data_parallel.partition`): one here, or in a group one on
-each machine. :mod:`dcnr.compute.data_parallel.shard_io` makes objects of them.
+A microbatch's gradient is kept apart until the owner credits it to this PNode, because one that others computed too must enter only one
+sum. Any grouping of microbatches gives the same total (:mod:`dcnr.compute.quantization`). This module keeps the accounts. The tensors are
+in partitions (``partition.py``), one per machine of a group, and ``shard_io.py`` reads, writes and reduces their shards.
 """
 
 from __future__ import annotations
@@ -37,35 +35,35 @@ from dcnr.runtime.ports import MemberCalls, Objects, TensorTable
 _NOTHING: Final = t.Sliced(slices=())
 _T = TypeVar("_T")
 Connect = Callable[[str], MemberCalls]
-"""To the member of a group with an address."""
+"""Function that connects to the group machine at an address."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _StepAccounting:
-    """What is known of the gradient of a step that is not done."""
+    """Records which microbatches of an unfinished step are running, awaiting credit, in a sum, or in the total gradient."""
 
     running: int = 0
-    """Microbatches that are being computed."""
+    """Number of microbatches that are being computed."""
     over: bool = False
-    """Its update is being made, or the weights have been given up."""
+    """Whether the step accepts no more microbatches: its update has begun, or the weights were given up."""
     waiting: dict[int, tuple[int, bool]] = field(default_factory=dict)
-    """Microbatches without credit: the run by which the parts know each, and whether it is finite."""
+    """For each computed microbatch without credit: the id of its run in the partitions, and whether its gradient is finite."""
     summed: dict[int, bool] = field(default_factory=dict)
-    """The microbatches with credit since the last sum was written, and whether they are finite."""
+    """The credited microbatches in the open sum, and whether each one's gradient is finite."""
     written: list[frozenset[int]] = field(default_factory=list)
-    """The microbatches of each sum before."""
+    """The microbatches of each sum that has been written."""
     gathered: list[set[int]] = field(default_factory=list)
-    """For each slice, the microbatches in the gradients of the states."""
+    """For each shard, the microbatches that have been added to the updater's total gradient."""
     finite: bool = True
-    """Whether all of these are."""
+    """Whether all gradients in the total are finite."""
     added: set[t.AddSum] = field(default_factory=set)
 
 
 class ModelExecutor:
-    """Implements :class:`dcnr.runtime.ports.Executor`. Call :func:`~dcnr.compute.environment.prepare` first, with one thread.
+    """Runs the tasks of the data-parallel worker process. Call :func:`~dcnr.compute.environment.prepare` first, with one thread.
 
-    Any thread may run :class:`~dcnr.pnode.data_parallel.tasks.Microbatch`, several at the same time; one thread runs all others. Every task may raise
-    :class:`~dcnr.errors.ComputeError`; then nothing has changed, or the session must be opened again.
+    Any threads may run ``Microbatch`` tasks concurrently; one thread runs all others. Every task may raise ``ComputeError``; then nothing
+    has changed, or the session must be opened again.
     """
 
     def __init__(self, table: TensorTable, objects: Objects, connect: Connect | None = None) -> None:
@@ -73,7 +71,7 @@ class ModelExecutor:
         self._model: _OpenModel | None = None
 
     def execute(self, task: Any) -> Any:
-        """The result that belongs to the task's type."""
+        """Runs a task, and returns the result dataclass of its type."""
         if isinstance(task, t.Measure):
             found, facts, gflops = environment.measure_kernels(1, task.portable)
             return t.Measured(numeric_class=found, class_facts=facts, gflops=gflops)
@@ -100,7 +98,7 @@ class ModelExecutor:
 
 
 class _OpenModel:
-    """The model of one session, after a step."""
+    """The loaded model of one session: runs its tasks on the local and remote partitions, and keeps the accounts of its open steps."""
 
     def __init__(self, task: t.Open, objects: Objects, connect: Connect | None) -> None:
         self.whole = whole_model(task)
@@ -119,12 +117,12 @@ class _OpenModel:
         self._step = task.step
         self.delay = self._recipe.delay
         self._condition = threading.Condition()
-        """Of ``running`` and ``over`` of the steps."""
+        """Guards ``running`` and ``over`` of the open steps, and signals their changes."""
         self._broken = False
-        """The weights have been given up."""
+        """Whether a failed sum or update has invalidated the weights."""
         self._runs = itertools.count()
         self._steps: dict[int, _StepAccounting] = {}
-        """Those for which the weights are here."""
+        """The open steps, whose weights are loaded."""
         try:
             self._load(task)
         except BaseException:
@@ -154,7 +152,7 @@ class _OpenModel:
         return self._partitions[self.whole.hosts[vnode]]
 
     def _each(self, call: Callable[[ModelPartition], _T]) -> list[_T]:
-        """Call all parts at the same time."""
+        """Calls ``call`` on all partitions concurrently, and returns the results."""
         if len(self._partitions) == 1:
             return [call(part) for part in self._partitions.values()]
         with ThreadPoolExecutor(len(self._partitions)) as pool:
@@ -199,7 +197,7 @@ class _OpenModel:
         return t.MicrobatchDone(losses=passed.losses, squares=passed.squares, finite=finite, seconds=seconds)
 
     def _end(self, step: int) -> None:
-        """Wait until its microbatches have stopped."""
+        """Aborts the running microbatches of a step, and waits until they have stopped."""
         accounting = self._steps[step]
         with self._condition:
             accounting.over = True
@@ -210,7 +208,7 @@ class _OpenModel:
             self._condition.wait_for(lambda: accounting.running == 0)
 
     def _advance(self) -> None:
-        """The parts have the weights after the next step."""
+        """Closes the step whose update the partitions have applied, and opens the next one."""
         self._step += 1
         del self._steps[self._step]
         self._begin(self.delay)
@@ -254,14 +252,15 @@ class _OpenModel:
                 raise AssertionError(f"not a task for a model: {task!r}")
 
     def _expect(self, step: int, *, next: bool = False) -> _StepAccounting:
-        """``next``: no step before it may be open."""
+        """Returns the accounts of an open step, or raises ``ComputeError``. With ``next``, it must be the oldest open step."""
         if step not in self._steps or (next and step != self._step + 1):
             raise ComputeError(f"the weights are those after step {self._step}, not for step {step}")
         return self._steps[step]
 
     @contextmanager
     def _all_or_broken(self) -> Iterator[None]:
-        """Change a sum or the weights. If that fails, for example without memory, a part is changed, and they are of no use."""
+        """Context for changing a sum or the weights. A failure, such as lack of memory, leaves them half changed and marks the model
+        broken."""
         try:
             yield
         except BaseException:
@@ -291,7 +290,7 @@ class _OpenModel:
         return t.Credited(missing=())
 
     def _drop(self, step: int, microbatches: Iterable[int], *, summed: bool) -> None:
-        """Forget those of them that wait. ``summed``: also the sum."""
+        """Discards the uncredited gradients of these microbatches and, with ``summed``, the open sum."""
         accounting = self._steps[step]
         runs = [
             accounting.waiting.pop(microbatch)[0] for microbatch in microbatches if microbatch in accounting.waiting
@@ -334,7 +333,7 @@ class _OpenModel:
     # --- updates -----------------------------------------------------------------------------------------------
 
     def _update(self, task: t.UpdateModel) -> t.ModelUpdated:
-        """With a delay, microbatches of the next step go on."""
+        """Runs the optimizer step and writes the quantized update. With a delay, the next step's microbatches keep running."""
         begun, step = time.perf_counter(), task.step
         slices, accounting = labels("update", step, task.slices), self._expect(step, next=True)
         for index, gathered in enumerate(accounting.gathered or [set()]):
@@ -378,7 +377,7 @@ class _OpenModel:
     # --- weights -----------------------------------------------------------------------------------------------
 
     def version(self, back: int = 0) -> str:
-        """See :attr:`dcnr.pnode.data_parallel.tasks.ModelUpdated.version`. ``back``: of the weights so many updates ago."""
+        """Returns the version hash of the weights and scales as they were ``back`` updates ago."""
         hashes = sorted(self._merged(lambda part: part.hashes(back)).items())
         lines = (f"{max(self._step - back, 0)}\n", *(f"{vnode} {sha256}\n" for vnode, sha256 in hashes))
         return hashlib.sha256("".join(lines).encode()).hexdigest()

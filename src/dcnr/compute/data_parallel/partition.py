@@ -1,8 +1,7 @@
-"""The tensors of a contributor for some VNodes, or for all: states, published weights, gradients of microbatches and their sums.
+"""A contributor's tensors for some or all VNodes: states, published weights, per-microbatch gradients and their sums.
 
-A part does what :mod:`dcnr.compute.data_parallel.executor` tells it, which keeps the accounts. Arguments and results of its public methods are
-plain values, tensors and arrays, so it may be on another machine. Its *series* are those of :mod:`dcnr.compute.data_parallel.shard_io`, without the
-tensors of other parts.
+``executor.py`` directs a partition. Its public methods take and return plain values, tensors and arrays, so it may be on another machine.
+Its *series* are the flat buffers of ``shard_io.py``, without the tensors of other partitions.
 """
 
 from __future__ import annotations
@@ -33,18 +32,19 @@ _Sums = dict[VNodeId, QuantizedGradients]
 
 @dataclass(slots=True, kw_only=True)
 class _StepTensors:
-    """A *run* is one computation of a microbatch. The same microbatch may have several."""
+    """A partition's weights, autograd graphs and gradients of one open step. A *run* is one of possibly several computations of a
+    microbatch."""
 
     weights: dict[VNodeId, PublishedWeights]
     over: bool = False
     graphs: dict[tuple[int, int], Saved] = field(default_factory=dict)
-    """By run and segment, between forward and backward."""
+    """Autograd graphs between forward and backward, by (run, segment)."""
     runs: dict[int, _Sums] = field(default_factory=dict)
-    """Gradients without credit. Complete ones have the smallest dtype."""
+    """Quantized gradients of each run that has no credit yet. Complete ones are stored in the smallest dtype."""
     sum: _Sums = field(default_factory=dict)
 
     def expect_needed(self) -> None:
-        """End the computation of a microbatch that nobody needs, because others have completed the step."""
+        """Raises ``ComputeError`` to abort a microbatch that nobody needs, because others have completed the step."""
         if self.over:
             raise ComputeError("the step is over")
 
@@ -57,10 +57,13 @@ class _StepTensors:
 
 
 class ModelPartition:
-    """Any thread may call :meth:`forward`, :meth:`backward`, :meth:`drop` and :meth:`stop`; the others are called one after another."""
+    """The VNodes of a data-parallel model that one machine holds, with their forward, backward and optimizer step.
+
+    Any thread may call :meth:`forward`, :meth:`backward`, :meth:`drop` and :meth:`stop`; other calls must not overlap.
+    """
 
     def __init__(self, whole: WholeModel, host: str, *, updates: bool, threads: int) -> None:
-        """It has the VNodes of ``host``. ``updates``: with their optimizers. ``threads``: how many compute at once, at most."""
+        """Holds the VNodes of ``host``; with ``updates``, also their optimizer states. At most ``threads`` threads compute at once."""
         self._whole, self._network, self._recipe, self._updates = whole, whole.network, whole.recipe, updates
         self._vnodes = [vnode for vnode in whole.holders if whole.hosts[vnode] == host]
         self._trained = [vnode for vnode in whole.trained if whole.hosts[vnode] == host]
@@ -72,12 +75,12 @@ class ModelPartition:
         self._steps: dict[int, _StepTensors] = {}
         self._changes: Changes = {}
         self._arrived: dict[int, list[Array]] = {}
-        """By series, the update that another process has made."""
+        """Staged pieces of the updater's weight update, by series, until :meth:`apply`."""
 
     # --- states ------------------------------------------------------------------------------------------------
 
     def load(self, vnode: VNodeId, source: bytes | None, begin: bool) -> None:
-        """A state object, or else what the seed says. ``begin``: it is of another session, so only its weights count."""
+        """Loads a VNode from a state object, or initializes it from the seed. ``begin``: take only the weights, of another session."""
         network, recipe = self._network, self._recipe
         if source is None:
             state = VNodeState.initial(network, recipe, vnode, training=True)
@@ -86,7 +89,7 @@ class ModelPartition:
         self._states[vnode] = state if self._updates else state.without_optimizer(network, recipe)
 
     def allocate(self) -> None:
-        """In place of :meth:`load`: states whose weights follow (:meth:`put_weights`)."""
+        """Allocates uninitialized states, in place of :meth:`load`, for :meth:`put_weights` to fill."""
         for vnode in self._vnodes:
             tensors = {
                 key: torch.empty(shape, dtype=DTYPES[dtype])
@@ -99,7 +102,7 @@ class ModelPartition:
         return self._states[vnode].state_object()
 
     def hashes(self, back: int) -> dict[VNodeId, str]:
-        """Of the weights and widths, as they were so many updates ago."""
+        """Returns the hash of each VNode's weights and scales as they were ``back`` updates ago."""
         found = {}
         for vnode, state in self._states.items():
             published, digest = state.published[-1 - back], hashlib.sha256()
@@ -110,7 +113,7 @@ class ModelPartition:
         return found
 
     def read_weights(self, series: int, first: int, end: int) -> Array:
-        """``series``: the bytes of an element."""
+        """Returns a range of the flat buffer of all weights and scales whose elements have ``series`` bytes."""
         return self._weights(series).between(first, end)
 
     def put_weights(self, series: int, first: int, values: Array) -> None:
@@ -123,14 +126,14 @@ class ModelPartition:
     # --- microbatches ------------------------------------------------------------------------------------------
 
     def begin(self, step: int, ahead: int) -> None:
-        """Microbatches of a step may come. ``ahead``: the number of updates before its own."""
+        """Opens a step for microbatches. ``ahead`` is the number of updates that will come before the step's own."""
         self._steps[step] = _StepTensors(
             weights={vnode: state.published[ahead] for vnode, state in self._states.items()}
         )
         self._changes = {}
 
     def stop(self, step: int | None) -> None:
-        """Let the microbatches of a step fail soon; ``None`` = of all."""
+        """Makes the running microbatches of a step fail soon; ``None`` = those of all steps."""
         for number, each in list(self._steps.items()):
             each.over |= step in (None, number)
 
@@ -155,7 +158,7 @@ class ModelPartition:
     def backward(
         self, step: int, run: int, microbatch: int, segment: int, grads: Sequence[Tensor]
     ) -> tuple[Sequence[Tensor], bool]:
-        """The gradients for earlier segments, and whether those of the weights are finite so far."""
+        """Runs a segment's backward pass. Returns the gradients for earlier segments, and whether the weight gradients are finite so far."""
         now = self._steps[step]
         with self._threads:
             now.expect_needed()
@@ -175,7 +178,7 @@ class ModelPartition:
     # --- sums --------------------------------------------------------------------------------------------------
 
     def credit(self, step: int, runs: Sequence[int]) -> None:
-        """Add their gradients to the sum."""
+        """Accumulates the gradients of these runs into the step's open sum."""
         now = self._steps[step]
         now.sum = now.sum or self._new_sums(step)
         for run in runs if self._trained else ():
@@ -183,7 +186,7 @@ class ModelPartition:
                 now.sum[vnode].include(gradients)
 
     def drop(self, step: int, runs: Sequence[int], summed: bool) -> None:
-        """Forget their gradients. ``summed``: also the sum."""
+        """Discards the gradients of these runs and, with ``summed``, the open sum."""
         now = self._steps[step]
         for run in runs:
             now.runs.pop(run, None)
@@ -194,14 +197,14 @@ class ModelPartition:
         return self._of_sums(self._steps[step].sum, series).between(first, end)
 
     def add_sum(self, step: int, series: int, first: int, values: Array) -> None:
-        """Add to the gradients of the states."""
+        """Adds a piece of a gradient shard to the total gradient, from element ``first`` on."""
         self._of_sums(self._totals(step), series).add(first, values)
 
     def _of_sums(self, sums: _Sums, series: int) -> FlatBuffer:
         return FlatBuffer.of([(sums[v].numbers, sums[v].squares)[series][spec.name] for v, spec in self._specs])
 
     def _totals(self, step: int) -> _Sums:
-        """The gradients of the states, which begin as zeros."""
+        """Returns the accumulators of the step's total gradient, which start as zeros."""
         totals = {}
         for vnode, spec in self._specs:
             state = self._states[vnode]
@@ -218,14 +221,14 @@ class ModelPartition:
     # --- updates -----------------------------------------------------------------------------------------------
 
     def squares(self, step: int, finite: bool) -> dict[VNodeId, float]:
-        """Of the complete gradients. ``finite``: whether all sums were."""
+        """Closes the step and returns each VNode's squared gradient norm. ``finite``: whether all added sums were finite."""
         del self._steps[step]
         for total in self._totals(step).values():
             total.finite &= finite
         return {vnode: self._states[vnode].grad_square(step) for vnode in self._trained}
 
     def update(self, step: int, clip_factors: Mapping[VNodeId, float]) -> dict[VNodeId, Outcome]:
-        """After :meth:`squares`. The update can be read until the next step begins."""
+        """Runs the optimizer step, after :meth:`squares`. The quantized update can be read until the next step begins."""
         return self._whole.update_of({v: self._states[v] for v in self._trained}, step, clip_factors, self._changes)
 
     def read_update(self, series: int, first: int, end: int) -> Array:
@@ -233,7 +236,7 @@ class ModelPartition:
         return FlatBuffer.of([(each.numbers, each.scale, scale)[series] for each, scale in changes]).between(first, end)
 
     def put_update(self, series: int, first: int, values: Array) -> None:
-        """The pieces of a series come in their order. They change nothing before :meth:`apply`."""
+        """Stages a piece of the weight update for :meth:`apply`. The pieces of a series must come in order."""
         self._arrived[series] = [*(self._arrived[series] if first else ()), values]
 
     def apply(self, step: int) -> None:

@@ -1,7 +1,7 @@
-"""A part of a model (:mod:`dcnr.compute.data_parallel.partition`) on a member of a group: what the leader calls, and what answers there.
+"""RPC between the leader of a group and the model partitions (``partition.py``) on the group's other machines.
 
-A call or an answer is a :data:`~dcnr.runtime.ports.Parcel`: JSON, and the bytes of the tensors, arrays and objects that it names. Whoever
-changes a public method of a part raises :data:`dcnr.config.GROUP_VERSION`.
+A call or a reply is a :data:`~dcnr.runtime.ports.Parcel`: JSON, and the bytes of the tensors, arrays and objects that it names. Increase
+:data:`dcnr.config.GROUP_VERSION` with every change to a public method of a partition.
 """
 
 from __future__ import annotations
@@ -35,22 +35,22 @@ _METHODS = frozenset(name for name in vars(ModelPartition) if not name.startswit
 
 
 def whole_model(task: t.Open) -> WholeModel:
-    """Its hosts are the addresses of the shares."""
+    """Builds the model of an ``Open`` task, with the addresses of the group's machines as the hosts of its VNodes."""
     record = Record.from_bytes(task.record.encode())
     network = record.computed(analyse(from_canonical_json(task.definition.encode())))
     return WholeModel(network, record.recipe, {vnode: each.address for each in task.shares for vnode in each.vnodes})
 
 
 class RemotePartition:
-    """Has the public methods of a :class:`ModelPartition`, after :meth:`open`. They raise :class:`ComputeError`, also if the member is lost."""
+    """The leader's proxy for a remote :class:`ModelPartition`, usable after :meth:`open`. A lost machine raises :class:`ComputeError`."""
 
     def __init__(self, calls: MemberCalls) -> None:
         self._calls = calls
         self._id = secrets.token_hex(8)
-        """Late calls of an earlier process must not change this part."""
+        """Random id that fences out late calls from an earlier process of the leader."""
 
     def open(self, task: t.Open, address: str) -> None:
-        """The member gives up the part that it had."""
+        """Creates the partition on the group machine, which drops the one that it had."""
         self._call("open", t.pack(task, _no_tensor), address)
 
     def close(self) -> None:
@@ -71,10 +71,10 @@ class RemotePartition:
 
 
 class PartitionServer:
-    """Implements :class:`dcnr.runtime.ports.Executor` for the calls of a :class:`RemotePartition`, from any thread."""
+    """Serves the calls of a :class:`RemotePartition` on a group machine, from any thread (a :class:`dcnr.runtime.ports.Executor`)."""
 
     def __init__(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
-        """``tell`` hears what this machine holds."""
+        """``tell`` receives a sentence for the volunteer whenever this machine takes or drops a partition."""
         self._tell = tell
         self._lock = threading.Lock()
         self._held: tuple[str, ModelPartition] | None = None
@@ -103,7 +103,7 @@ class PartitionServer:
         self._tell(f"computing {len(share.vnodes)} of the {len(whole.hosts)} VNodes of session {task.session[:8]}")
 
     def close(self) -> None:
-        """Give up the part, and its memory."""
+        """Drops the partition, and frees its memory."""
         with self._lock:
             held, self._held = self._held, None
         if held is not None:

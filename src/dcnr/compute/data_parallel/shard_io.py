@@ -1,11 +1,10 @@
-"""What contributors exchange: sums, updates and complete weights, as objects in the home.
+"""Writes, reads and reduces the shards (``shards.py``) of gradient sums, weight updates and complete weights, as objects in the home.
 
-They are written from the parts of a model, and read into them, one slice at a time (:mod:`dcnr.compute.data_parallel.shards`). How the model is cut
-into parts changes no byte. Their series are:
+They pass to and from a model's partitions one shard at a time. The partitioning changes no byte. Their flat buffers (*series*) are:
 
-- of a sum: the whole numbers of all trained parameters; the sums of squares of their rows; for each slice, 1 if all gradients were finite;
-- of an update: the whole numbers of the changes; the widths of their rows; the widths of the next gradients;
-- of weights: for each size of elements, all weights and widths that have it.
+- gradient sum: the quantized gradients of all trained parameters; their per-row sums of squares; per shard, 1 if all were finite;
+- update: the quantized weight changes; their per-row scales; the scales of the next gradients;
+- weights: for each element size, all weights and scales that have it.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ from dcnr.runtime.ports import Content, Objects
 
 
 class ShardIO:
-    """Of one session. Every method may raise :class:`ComputeError`."""
+    """Moves one session's shards between its partitions and the home, and reduces gradient shards. Methods raise :class:`ComputeError`."""
 
     def __init__(
         self, session: SessionId, objects: Objects, whole: WholeModel, parts: Mapping[str, ModelPartition]
     ) -> None:
-        """``parts``: by the hosts of ``whole``."""
+        """``parts`` are the model's partitions, keyed by the hosts of ``whole``."""
         self._session, self._objects = t.shared(session), objects
         network = whole.network
         specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
@@ -78,7 +77,7 @@ class ShardIO:
         return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.slices, "uint8")
 
     def add_sum(self, label: ShardLabel, found: Sequence[Array]) -> None:
-        """Add the numbers and the squares of a slice to the gradients of the states."""
+        """Adds a shard's quantized gradients and sums of squares to the updater's total gradient."""
         for series, spread in enumerate(self._sum):
             for part, first, values in spread.pieces(label, found[series]):
                 part.add_sum(label.step, series, first, values)
@@ -117,7 +116,7 @@ class ShardIO:
         return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in slices))
 
     def read_update(self, step: int, slices: Sequence[Sha256]) -> None:
-        """It waits in the parts, in the smallest dtype, so that a wrong slice changes nothing."""
+        """Stages an update in the partitions, in the smallest dtype, without applying it, so that an invalid shard changes nothing."""
         forms = [(each.count, dtype) for each, dtype in zip(self._update, ("int32", "uint32", "uint32"), strict=True)]
         for label, sha256 in _labelled("update", step, slices):
             found = self._read(label, sha256, forms)
@@ -154,7 +153,7 @@ class ShardIO:
 
 
 def put(objects: Objects, session: SessionId, data: Content) -> Sha256:
-    """Write an object. Raises :class:`ComputeError`."""
+    """Writes an object to the home, and returns its hash. Raises :class:`ComputeError`."""
     try:
         return objects.write(session, data)
     except OSError as error:

@@ -1,8 +1,8 @@
-"""Sums, updates and complete weights as slices: objects that can be sent, checked and added each by itself.
+"""The format of shards (*slices*): pieces of gradient sums, updates and weights that can be sent, checked and reduced independently.
 
-Each of the three consists of a few *series*: the elements of some tensors, one after another. Slice i of n has the i-th of n equal parts of
-every series, wherever tensors and rows begin. Its object is a line of JSON that says what it is (:class:`ShardLabel`), followed by the codes of
-these parts (:mod:`dcnr.compute.data_parallel.entropy_coding`). Shapes and sizes are not in it: the reader knows them from the model.
+Each of the three consists of a few flat buffers (*series*). Shard i of n has the i-th of n equal parts of every buffer, regardless of
+tensor and row boundaries. Its object is a line of JSON (:class:`ShardLabel`), followed by these parts, entropy-coded. It has no shapes or
+sizes: the reader knows them from the model.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from dcnr.session.shards import SHARDS_MOST
 
 ShardKind = Literal["sum", "update", "weights"]
 BufferSpec = tuple[int, str]
-"""Of a series: the number of its elements, and a dtype of numpy that holds each."""
+"""The length of a flat buffer, and a numpy dtype that holds each of its elements."""
 _Holder = TypeVar("_Holder")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardLabel:
-    """What a slice is. ``microbatches``: of a sum."""
+    """The header that identifies a shard: its kind, step and index, and for a gradient sum the microbatches in it."""
 
     kind: ShardKind
     step: int
@@ -53,12 +53,12 @@ class ShardLabel:
         return json_bytes([self.kind, self.step, self.slice, self.slices, self.microbatches]) + b"\n"
 
     def bounds(self, count: int) -> tuple[int, int]:
-        """Where the slice begins and ends in a series of ``count`` elements."""
+        """Returns where the shard begins and ends in a flat buffer of ``count`` elements."""
         return count * self.slice // self.slices, count * (self.slice + 1) // self.slices
 
 
 def labels(kind: ShardKind, step: int, slices: int, microbatches: tuple[int, ...] = ()) -> list[ShardLabel]:
-    """Of all slices. Raises :class:`ComputeError` if there cannot be that many, or none."""
+    """Returns the labels of all shards of one sum, update or set of weights. Raises :class:`ComputeError` for an invalid number."""
     return [
         ShardLabel(kind=kind, step=step, slice=index, slices=slices, microbatches=microbatches)
         for index in range(max(slices, 1))
@@ -66,14 +66,14 @@ def labels(kind: ShardKind, step: int, slices: int, microbatches: tuple[int, ...
 
 
 class FlatBuffer:
-    """The elements of arrays with one axis, one after another. It shares their memory."""
+    """A view of several one-dimensional arrays as one concatenated buffer. It shares their memory."""
 
     def __init__(self, arrays: Sequence[Array]) -> None:
         self._arrays = arrays
 
     @staticmethod
     def of(tensors: Sequence[Tensor]) -> FlatBuffer:
-        """Of contiguous tensors. Floating-point numbers count as the unsigned integers that have their bits."""
+        """Returns a flat view of contiguous tensors, with floating-point elements reinterpreted as unsigned integers."""
         return FlatBuffer(
             [
                 np.frombuffer(view(each), f"{'u' if each.is_floating_point() else 'i'}{each.itemsize}")
@@ -82,7 +82,7 @@ class FlatBuffer:
         )
 
     def between(self, first: int, end: int) -> Array:
-        """A copy of these elements."""
+        """Returns a copy of the elements from ``first`` up to ``end``."""
         return np.concatenate([piece for piece, _ in self._pieces(first, end)] or [np.empty(0, np.uint8)])
 
     def put(self, first: int, values: Array) -> None:
@@ -103,7 +103,7 @@ class FlatBuffer:
             first += count
 
     def _pieces(self, first: int, end: int) -> Iterator[tuple[Array, int]]:
-        """Views of these elements, each with its distance from the first."""
+        """Yields views of the elements from ``first`` up to ``end``, each with its offset from ``first``."""
         at = 0
         for array in self._arrays:
             if at < end and first < at + len(array):
@@ -112,15 +112,15 @@ class FlatBuffer:
 
 
 class PartitionedBuffer(Generic[_Holder]):
-    """A series whose tensors have several holders. Each has a series of its own ones, in the same order."""
+    """The layout of a flat buffer whose tensors are spread over several partitions, each with a local buffer in the same order."""
 
     def __init__(self, tensors: Iterable[tuple[_Holder, int]]) -> None:
-        """The holder of each tensor, and the number of its elements."""
+        """``tensors`` gives the holder and the number of elements of each tensor."""
         self._runs = [(holder, sum(count for _, count in run)) for holder, run in groupby(tensors, lambda t: t[0])]
         self.count = sum(count for _, count in self._runs)
 
     def ranges(self, label: ShardLabel) -> Iterator[tuple[_Holder, int, int]]:
-        """Who has the elements of a slice, one after another, and where they begin and end in its series."""
+        """Yields (holder, begin, end) for each consecutive piece of a shard, with positions in the holder's local buffer."""
         (first, end), at, before = label.bounds(self.count), 0, Counter[_Holder]()
         for holder, count in self._runs:
             low, high = max(first - at, 0), min(end - at, count)
@@ -130,7 +130,7 @@ class PartitionedBuffer(Generic[_Holder]):
             before[holder] += count
 
     def pieces(self, label: ShardLabel, values: Array) -> Iterator[tuple[_Holder, int, Array]]:
-        """The same, with views of the ``values`` of the slice in place of the ends."""
+        """Splits a shard's ``values`` by holder: yields (holder, position in its local buffer, view of the values)."""
         at = 0
         for holder, first, end in self.ranges(label):
             yield holder, first, values[at : at + end - first]
@@ -138,17 +138,17 @@ class PartitionedBuffer(Generic[_Holder]):
 
 
 def joined(arrays: Sequence[Array]) -> Array:
-    """Their elements, one after another."""
+    """Concatenates arrays, without a copy if there is only one."""
     return arrays[0] if len(arrays) == 1 else np.concatenate(arrays or [np.empty(0, np.uint8)])
 
 
 def to_bytes(label: ShardLabel, parts: Sequence[Array]) -> bytes:
-    """The object of a slice, with its part of each series."""
+    """Serializes a shard: its label, then its entropy-coded part of each flat buffer."""
     return b"".join((label.line(), *(piece for part in parts for piece in entropy_coding.encode(part))))
 
 
 def digest(label: ShardLabel, parts: Sequence[Array]) -> Sha256:
-    """The hash of a slice with these parts, however it is coded."""
+    """Returns the hash of a shard's label and raw values, which does not depend on their compression."""
     found = hashlib.sha256(label.line())
     for part in parts:
         found.update(np.ascontiguousarray(part).data)
@@ -156,7 +156,7 @@ def digest(label: ShardLabel, parts: Sequence[Array]) -> Sha256:
 
 
 def from_bytes(label: ShardLabel, data: bytes, forms: Sequence[BufferSpec]) -> list[Array]:
-    """The parts in an object. Raises ``ValueError`` unless it is this slice of series with these forms."""
+    """Decodes a shard into its part of each flat buffer. Raises ``ValueError`` unless it matches ``label`` and ``forms``."""
     line = label.line()
     if not data.startswith(line):
         raise ValueError(f"it is not {label}")

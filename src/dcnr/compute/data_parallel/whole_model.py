@@ -1,4 +1,4 @@
-"""A step of a complete model in one process, as the reference computes it, and the processes that share the microbatches of a session."""
+"""A training step of a whole model, as both the single-process reference and the data-parallel worker processes compute it."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ from dcnr.model.network import Network, Segment
 from dcnr.session.recipe import Recipe, grad_scale
 
 HERE = ""
-"""The host that is this process."""
+"""Host name of the VNodes that this process computes."""
 Changes = dict[VNodeId, dict[str, QuantizedDelta]]
-"""By VNode and parameter."""
+"""Quantized weight updates by VNode and parameter."""
 Outputs = tuple[Sequence[Tensor], Sequence[float], Sequence[tuple[str, float]]]
-"""Of the forward of a segment: tensors, losses and squares, as in :class:`~dcnr.compute.segment_program.SegmentOutputs`."""
+"""Result of a segment's forward pass: output tensors, losses, and the sums of squares for activation metrics."""
 Outcome = tuple[bool, Sequence[tuple[str, float]]]
-"""Of the update of a VNode: whether its weights are finite, and its metrics."""
+"""Result of a VNode's optimizer step: whether its weights are finite, and its metrics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForwardPass:
-    """A microbatch after forward."""
+    """Result of a microbatch's forward pass through the whole model."""
 
     losses: tuple[float, ...]
-    """Of each cost, unweighted."""
+    """Unweighted value of each of the model's losses."""
     squares: tuple[tuple[str, float], ...]
-    """As in :class:`~dcnr.compute.segment_program.SegmentOutputs`."""
+    """(metric name, sum of squares) for each activation that a metric of the model names."""
     saved: dict[int, Saved] = field(default_factory=dict)
-    """By segment. Backward consumes it, to free memory."""
+    """Autograd graph of each segment. The backward pass consumes them, to free memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepResult:
-    """The updates of a step. ``grad_scale`` is 1 without clipping and with clipping by VNode."""
+    """Result of the whole model's optimizer step. The clipping factor ``grad_scale`` is 1 without clipping and with clipping per VNode."""
 
     grad_scale: float
     metrics: tuple[tuple[str, float], ...]
@@ -48,10 +48,10 @@ class StepResult:
 
 
 class WholeModel:
-    """See the module's docstring. It has no state of its own, so threads can share it."""
+    """Runs forward, backward and the optimizer step over all segments of a model. It is stateless, so threads can share it."""
 
     def __init__(self, network: Network, recipe: Recipe, placement: Mapping[VNodeId, str] | None = None) -> None:
-        """``placement``: as if these hosts computed the VNodes. It cannot change a bit."""
+        """``placement`` assigns VNodes to hosts, which decides the segments. It cannot change a bit."""
         self.network, self.recipe = network, recipe
         self.hosts = placement or dict.fromkeys(network.order, HERE)
         self.segments = network.segments(self.hosts)
@@ -61,7 +61,7 @@ class WholeModel:
         self.columns = tuple(
             dict.fromkeys([*(i.column for i in definition.inputs), *(cost.target for cost in definition.costs)])
         )
-        """Those that a microbatch needs."""
+        """Dataset columns that a microbatch needs."""
         # In the order of ``nodes``, which is also the order of the sum over squares.
         self.trained = tuple(
             node.id for node in definition.nodes if network.vnodes[node.id].trainable and network.uses(node.id)
@@ -77,7 +77,7 @@ class WholeModel:
         first_row: int,
         training: bool,
     ) -> ForwardPass:
-        """``columns`` [rows, ...]. ``valid_targets``: for each cost, of the whole step."""
+        """Runs a microbatch's forward pass locally. ``columns`` are [batch, ...]; ``valid_targets`` per loss, over the whole step."""
         saved: dict[int, Saved] = {}
 
         def run(segment: Segment, inputs: Sequence[Tensor], valid: Sequence[int]) -> Outputs:
@@ -125,7 +125,7 @@ class WholeModel:
         first_row: int,
         training: bool,
     ) -> tuple[Outputs, Saved | None]:
-        """Of one segment."""
+        """Runs the forward pass of one segment. Returns its outputs and its autograd graph."""
         done = self.programs[segment].forward(
             parameters=parameters,
             inputs=inputs,
@@ -140,7 +140,7 @@ class WholeModel:
         return (tuple(map(canonical, done.outputs)), done.losses, done.squares), done.saved
 
     def backward(self, passed: ForwardPass, weights: Mapping[VNodeId, Gradients], *, microbatch: int) -> None:
-        """The gradients go into ``weights``, by holder, some of them as products that are still to be computed."""
+        """Runs a microbatch's backward pass locally, and accumulates the weight gradients, some of them deferred, in ``weights``."""
         self.backward_by(
             lambda segment, grads: self.programs[segment.index].backward(
                 passed.saved.pop(segment.index), grads, weights=weights, microbatch=microbatch
@@ -156,7 +156,7 @@ class WholeModel:
                 grads.update(zip(segment.grads_out, found, strict=True))
 
     def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> StepResult:
-        """Clip the gradients of all VNodes, and apply them."""
+        """Clips the gradients of all VNodes, and runs their optimizer step locally."""
         trained = {vnode: states[vnode] for vnode in self.trained}
         squares = {vnode: state.grad_square(step) for vnode, state in trained.items()}
         return self.update_by(lambda clip_factors: self.update_of(trained, step, clip_factors), squares)
@@ -164,7 +164,7 @@ class WholeModel:
     def update_by(
         self, run: Callable[[Mapping[VNodeId, float]], Mapping[VNodeId, Outcome]], squares: Mapping[VNodeId, float]
     ) -> StepResult:
-        """``squares``: of the gradients. ``run`` calls :meth:`update_of` with their factors, wherever the VNodes are."""
+        """Computes clipping factors from the squared gradient norms, and lets ``run`` call :meth:`update_of` wherever the VNodes are."""
         norm, each = self.recipe.clip_norm, self.recipe.clips_vnode
         scale = 1.0 if each else grad_scale([squares[vnode] for vnode in self.trained], norm)
         found = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
@@ -181,7 +181,7 @@ class WholeModel:
         clip_factors: Mapping[VNodeId, float],
         changes: Changes | None = None,
     ) -> dict[VNodeId, Outcome]:
-        """Of some VNodes. ``changes`` gets the rounded changes of their weights."""
+        """Runs the optimizer step of the given VNodes. ``changes`` gets their quantized weight updates."""
         found: dict[VNodeId, Outcome] = {}
         for vnode, state in states.items():
             applied = state.update(

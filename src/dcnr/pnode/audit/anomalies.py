@@ -1,4 +1,4 @@
-"""Watches what one host receives from other PNodes, and tells the owner of the session when it is unusual."""
+"""Anomaly detection on the activations and gradients that a pipeline stage receives from other PNodes."""
 
 from __future__ import annotations
 
@@ -12,35 +12,34 @@ from dcnr.trust.bounds import Bounds, TensorMeasure
 from dcnr.trust.receipts import Way
 
 KEPT_MOST = 4
-"""Number of steps with a kept state whose bounds are remembered. Sessions return to the newest mark or one of two commits."""
+"""Number of snapshot steps whose bounds are remembered. A rollback goes to the newest peer snapshot or one of two checkpoints."""
 
 
 class AnomalyDetector:
-    """See the module's docstring. ``ways``: what is watched."""
+    """Tracks running bounds of the tensors received on ``ways`` (edge, direction), and reports outliers to the session's owner."""
 
     def __init__(self, host: Assignment, ways: Collection[Way], microbatches: int) -> None:
         self._host = host
         self._ways = ways
         self._microbatches = microbatches
         self._measures: dict[tuple[Way, int], list[TensorMeasure]] = {}
-        """Of steps with microbatches that have not arrived."""
+        """Norms and directions by (way, step), for steps whose microbatches have not all arrived."""
         self._bounds: dict[Way, Bounds] = {}
         self._kept: dict[int, dict[Way, Bounds]] = {}
-        """By step with a kept state."""
+        """Saved bounds for each step with a snapshot, to be restored after a rollback."""
 
     def inherit(self, before: AnomalyDetector, base_step: int) -> None:
-        """Continue with the bounds that an earlier placement here had after ``base_step``. So they also hold for a PNode that takes the
-        place of another one."""
+        """Restores the bounds that an earlier placement here had after ``base_step``, so that they also apply to a new sender."""
         kept = before._kept.get(base_step, {})
         self._bounds = {way: bounds for way, bounds in kept.items() if way in self._ways}
         self.keep(base_step)
 
     def among(self, edges: Iterable[int], direction: Direction) -> tuple[Way, ...]:
-        """Those of the edges that are watched."""
+        """Returns the watched (edge, direction) pairs among ``edges``."""
         return tuple(way for edge in edges if (way := (edge, direction)) in self._ways)
 
     def measured(self, step: int, ways: Sequence[Way], measures: Sequence[TensorMeasure]) -> None:
-        """What has arrived for a microbatch."""
+        """Records the measures of one microbatch, and checks the bounds when those of the step are complete."""
         for way, measure in zip(ways, measures, strict=True):
             found = self._measures.setdefault((way, step), [])
             found.append(measure)
@@ -62,6 +61,6 @@ class AnomalyDetector:
                 host.out.append(Send(peer=host.owner, message=message))
 
     def keep(self, step: int) -> None:
-        """The state after this step is being stored."""
+        """Saves the current bounds, because a snapshot of ``step`` is being taken."""
         self._kept[step] = dict(self._bounds)
         self._kept = {s: self._kept[s] for s in sorted(self._kept)[-KEPT_MOST:]}

@@ -1,4 +1,4 @@
-"""What an auditor stores as evidence: everything that enters one step, so that anybody can compute that step again."""
+"""Evidence of a wrong result: an auditor stores all inputs of one step, so that anybody can recompute that step."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.protocol import messages as m
 
 
 class EvidenceUploader:
-    """See the module's docstring. Tensors are written to the home at once, and uploaded one after another."""
+    """Stores the states and input tensors of a disputed step. Tensors are written to the home at once, and uploaded one at a time."""
 
     def __init__(self, host: Assignment, snapshots: SnapshotWriter) -> None:
         self._host = host
@@ -27,13 +27,13 @@ class EvidenceUploader:
         self._uploads: dict[int, KeptObject] = {}
 
     def plan(self, message: m.SnapshotAt) -> str:
-        """Store the states after a step, and what enters the next one. Returns the reason of a refusal, or ''."""
+        """Plans to store the states after a step, and the inputs of the next one. Returns the reason of a refusal, or ''."""
         self._step, self._token = message.step + 1, message.token
         # The states before the first step follow from the seed, or the session has stored them.
         return self._snapshots.plan(message, base=True) if message.step else ""
 
     def entered(self, step: int, tensor: TensorRef) -> None:
-        """A tensor or a column of rows has arrived."""
+        """Stores a received tensor or a column of examples, if it is an input of the disputed step."""
         sha256 = Sha256(tensor.digest or "")
         if step != self._step or sha256 in self._seen:
             return
@@ -77,7 +77,7 @@ class EvidenceUploader:
         self._upload()
 
     def end(self) -> None:
-        """The audit is over: store nothing more, and delete what was written here."""
+        """Cancels the uploads and deletes the local evidence at the end of the audit."""
         if self._step:
             host = self._host
             host.out.extend(StopUpload(id=id) for id in self._uploads)

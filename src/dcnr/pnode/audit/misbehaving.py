@@ -1,7 +1,7 @@
-"""Wrong results on purpose: how a PNode of a test network can cheat, so that the checks that find it can be tested.
+"""Fault injection for audits: how a PNode of a test network cheats on purpose.
 
-:class:`Misbehaviour` decides which tasks get a wrong result, and how it is wrong. It changes nothing itself:
-:mod:`dcnr.compute.misbehaving` does that with tensors, :mod:`dcnr.devtools.sim.misbehaving` with the hashes of the simulator.
+:class:`Misbehaviour` only decides which results are falsified, and how. :mod:`dcnr.compute.misbehaving` applies that to tensors, and
+:mod:`dcnr.devtools.sim.misbehaving` to the simulator's hashes.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ from dcnr.pnode.tasks import Backward, Forward, Snapshot, Task, Update
 from dcnr.protocol.messages import Capabilities
 
 NOISY_SHARE = 100
-"""One of so many microbatches is noisy."""
+"""The ``noise`` misbehavior falsifies one in this many microbatches."""
 CAREFUL_STEPS = 2
-"""Steps after a kept state in which a PNode is honest that expects an audit there."""
+"""Number of steps after a snapshot in which a ``timed`` cheater is honest, because it expects an audit there."""
 BOAST = 10
 """Factor on the speed and the memory that a boasting PNode announces."""
 
 
 class Tampering(Enum):
-    """What happens to a result. Of :class:`Forward` and :class:`Backward`, it is that of each tensor that other PNodes get."""
+    """The way in which a result is falsified. For forward and backward passes it applies to each tensor that is sent to other PNodes."""
 
     ZERO = auto()
     NAN = auto()
     SCALED = auto()
     FLIPPED = auto()
-    """The sign is wrong; in an update, that of the gradients."""
+    """The sign is flipped; in an optimizer step, the sign of the gradients."""
     NOISY = auto()
     COPIED = auto()
     """An input of the task in place of the result, or the previous result if no input has its shape."""
     STALE = auto()
-    """That of the microbatch before."""
+    """The result of the previous microbatch is sent again."""
     FROZEN = auto()
-    """The update changes no weight."""
+    """The optimizer step changes no weight."""
     CORRUPT = auto()
-    """The copy of a state has other weights than the state."""
+    """The snapshot of a state has other weights than the state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MisbehaviorSpec:
-    """``tasks``: those whose results are changed; none for lies that are no results."""
+    """Definition of a misbehavior: how it falsifies results, and of which task types. Both are empty for lies that are not results."""
 
     change: Tampering | None = None
     tasks: tuple[type[Task], ...] = ()
@@ -67,19 +67,19 @@ KINDS: Mapping[str, MisbehaviorSpec] = {
     TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
     "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
 }
-"""By name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` says what each does."""
+"""The misbehaviors by name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` describes each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lie:
-    """``noise``: the seed of the noise, which follows from step and microbatch."""
+    """The decision to falsify one result. ``noise`` is the seed of the noise, which follows from step and microbatch."""
 
     change: Tampering
     noise: int = 0
 
 
 class Misbehaviour:
-    """One kind of it. Ask :meth:`lie` about every task, in the order of execution."""
+    """Decides when a cheating PNode of one kind lies. Call :meth:`lie` for every task, in the order of execution."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -105,7 +105,7 @@ class Misbehaviour:
         return Lie(change=kind.change, noise=noise)
 
     def _watch(self, task: Task) -> None:
-        """Count the steps since the last kept state. The initial one is kept, too."""
+        """Counts the steps since the last snapshot. The initial state counts as one."""
         if isinstance(task, Snapshot):
             self._careful_steps = CAREFUL_STEPS
         elif isinstance(task, Update) and task.step != self._step:
@@ -125,7 +125,7 @@ def wrong_gradient(kind: str, step: int, microbatch: int) -> Tampering | None:
 
 
 def announced(capabilities: Capabilities, kinds: tuple[str, ...]) -> Capabilities:
-    """What a PNode that misbehaves in these ways says of itself."""
+    """Returns the capabilities that a PNode with these misbehaviors advertises."""
     if BOASTING not in kinds:
         return capabilities
     return replace(capabilities, gflops=BOAST * capabilities.gflops, memory_bytes=BOAST * capabilities.memory_bytes)

@@ -1,7 +1,4 @@
-"""The ways in which a PNode of a test network can misbehave on purpose, and what each does.
-
-This module imports nothing of the PNode, because the command line lists the names in its help.
-"""
+"""Names and descriptions of the deliberate misbehaviors. It imports nothing of the PNode, because the command line's help lists them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The receipts of one host: it signs what it has computed in each step, and keeps what it has received for auditors."""
+"""Receipts: a host signs the hashes of each step's inputs and results, and retains the received tensors for auditors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dcnr.trust.receipts import RECEIPT, STORED, Bookkeeper, StoredStateClaim, W
 
 
 class Receipts:
-    """See the module's docstring. Without ``sign`` it does nothing: the network has no identities, or the owner wants no receipts."""
+    """Builds, signs and retransmits a host's receipts. It is inactive without ``sign``: no identities, or the owner wants no receipts."""
 
     def __init__(self, host: Assignment, sign: Sign | None) -> None:
         self._host = host
@@ -38,7 +38,7 @@ class Receipts:
         return self._sign is not None
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
-        """The state of a VNode that is never updated, as it would be stored."""
+        """Records the hash of a frozen VNode's state object."""
         self._books.loaded(vnode, sha256)
 
     def received(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
@@ -49,7 +49,7 @@ class Receipts:
             self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
 
     def opened(self, message: m.OpenMicrobatch, columns: Mapping[str, TensorRef]) -> None:
-        """The rows of a microbatch are here."""
+        """Records the hashes of a microbatch's examples, and the numbers of valid targets."""
         if self._sign is None:
             return
         self._books.opened(
@@ -68,12 +68,12 @@ class Receipts:
             self._books.loss(step, microbatch, cost, loss)
 
     def closed(self, step: int) -> None:
-        """A segment has done its last task for a microbatch."""
+        """Records that a segment has finished one microbatch of ``step``."""
         if self._sign is not None:
             self._books.closed(step)
 
     def summarized(self, step: int, summaries: Iterable[tuple[VNodeId, float, bool]]) -> None:
-        """The squared norms of gradients, and whether they are finite."""
+        """Records the squared gradient norms of a step, and which of them are not finite."""
         if self._sign is not None:
             known = list(summaries)
             self._books.summarized(
@@ -99,7 +99,7 @@ class Receipts:
             host.out.append(Send(peer=host.owner, message=receipt))
 
     def stored(self, step: int, vnode: VNodeId, sha256: Sha256) -> tuple[m.Signed, ...]:
-        """The statement that a state is stored; none without a community."""
+        """Returns the signed statement that a state object is stored; nothing outside a community."""
         if self._sign is None:
             return ()
         host = self._host
@@ -107,13 +107,13 @@ class Receipts:
         return (self._sign(STORED, state.to_bytes()),)
 
     def settled(self, step: int) -> None:
-        """The owner needs no receipt of the steps up to this one any more."""
+        """Drops the receipts up to ``step``, which the owner no longer needs."""
         self._unsettled = [receipt for receipt in self._unsettled if receipt.step > step]
 
     def repeat(self) -> None:
-        """An older link may have lost them, or the owner is a new one."""
+        """Retransmits the unsettled receipts after a reconnection or a change of the owner."""
         self._host.out.extend(Send(peer=self._host.owner, message=receipt) for receipt in self._unsettled)
 
     def inherit(self, older: Receipts, base_step: int) -> None:
-        """Also repeat those of an older placement, except for steps that are computed again."""
+        """Takes over the unsettled receipts of an older placement, except those of steps that will be recomputed."""
         self._unsettled = [receipt for receipt in older._unsettled if receipt.step <= base_step]

@@ -1,7 +1,4 @@
-"""What an auditor of another numeric class does when it has computed a step: it compares what it has sent with what was claimed.
-
-Its own tensors wait in the home, because all of a step may be more than there is memory for.
-"""
+"""Audits across numeric classes: the auditor cannot reproduce the bits, so it measures how far the claimed tensors are from its own."""
 
 from __future__ import annotations
 
@@ -22,31 +19,31 @@ Tensors = tuple[TensorRef, ...]
 
 
 class TensorComparer:
-    """See the module's docstring. The owner asks for one after another."""
+    """Compares an auditor's tensors with the claimed ones, one request at a time. Its own wait in the home: a step's may exceed memory."""
 
     def __init__(self, host: Assignment) -> None:
         self._host = host
         self._sent: dict[tuple[Way, int, int], TensorRef] = {}
-        """By (edge and direction, step, microbatch), without handles."""
+        """The auditor's retained outputs, without handles, by ((edge, direction), step, microbatch)."""
         self._reading: dict[int, Callable[[Tensors | Unavailable], None]] = {}
         self._begun = 0
         self._held: dict[int, Tensors] = {}
-        """By number of the comparison: the tensors that have been read for it."""
+        """Tensors that are in memory for each running comparison, by its number."""
 
     def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
-        """The host has computed a tensor that it would send."""
+        """Retains a tensor that the auditor has computed, for a later comparison."""
         if self._host.tickets.compared:
             self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
             self._sent[way, step, microbatch] = replace(tensor, handle=Handle(0))
 
     def compare(self, message: m.Compare) -> None:
-        """Ignored if the tensors were not kept: only an owner that has asked for them will ask for this."""
+        """Starts a comparison. It is ignored if the tensors were not retained, which only happens if the ticket did not ask for that."""
         keys = [((tensor.edge, tensor.direction), message.step, message.microbatch) for tensor in message.tensors]
         if all(key in self._sent for key in keys):
             self._host.flows.start(self._compare(message, tuple(self._sent[key] for key in keys)))
 
     async def _compare(self, asked: m.Compare, kept: Tensors) -> None:
-        """``kept``: the own tensors, as they are in the home."""
+        """Fetches the claimed tensors and the auditor's own (``kept``), and reports their deviations."""
         host = self._host
         self._begun += 1
         number = self._begun
@@ -78,7 +75,7 @@ class TensorComparer:
             self._host.out.append(Release(handles=tuple(tensor.handle for tensor in tensors)))
 
     async def _read(self, asked: m.Compare, peer: PeerId, session: SessionId, tensors: Tensors) -> Tensors:
-        """Raises :class:`Unavailable`."""
+        """Fetches retained tensors from ``peer``, or with '' from the home. Raises :class:`Unavailable`."""
 
         def fetch(then: Callable[[Tensors | Unavailable], None]) -> None:
             id = self._host.ids.next()
@@ -103,7 +100,7 @@ class TensorComparer:
         self._reading.pop(id)(Unavailable(reason))
 
     def clear(self) -> list[Handle]:
-        """Forget everything. The caller releases the handles."""
+        """Abandons all comparisons. Returns their handles, which the caller releases."""
         handles = [tensor.handle for tensors in self._held.values() for tensor in tensors]
         self._held, self._reading = {}, {}
         return handles

@@ -1,7 +1,7 @@
-"""Computes microbatches of sessions that this PNode does not host, or whose model it updates, too (:mod:`dcnr.pnode.data_parallel.updater`).
+"""The contributor of data-parallel training: computes the gradients of the microbatches that the owner assigns to this PNode.
 
-A :class:`~dcnr.protocol.messages.Work` says what is wanted, not what to do: after each event, a contributor compares it with what it has, and
-begins what is missing. So a message that is late, lost or repeated does no harm.
+A ``Work`` message states the desired state. After each event, the contributor reconciles it with what it has and starts what is missing, so
+late, lost and repeated messages do no harm.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from dcnr.session.rows import microbatch_rows
 
 
 class ContributorSession:
-    """For one session. Effects are appended to ``out``."""
+    """This PNode's contribution to one data-parallel session: follows its weights, computes microbatches, and reports to the owner."""
 
     def __init__(
         self,
@@ -61,15 +61,15 @@ class ContributorSession:
         rows, delay = self.record.recipe.rows, self.record.recipe.delay
         one, two = (contributor_bytes(self.network, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one
-        """What it needs with one thread, and for each more."""
+        """Memory that the contributor needs with one thread, and for each further thread."""
         self._threads = 1
         self._cut: GroupPartition | None = None
         self.refusal = ""
-        """Why it has ended by itself."""
+        """Why this contributor has ended; '' = it is active."""
         self.computed = 0
-        """Number of microbatches, for display."""
+        """Number of microbatches computed so far, for display."""
         self.report_at: Instant | None = None
-        """When the owner hears of it next, at the latest."""
+        """Deadline of the next periodic report to the owner."""
         self._processes = processes
         self._ids = ids
         self._limits = limits
@@ -78,35 +78,35 @@ class ContributorSession:
         self._now = now
         self._identity = identity
         self._work: m.Work | None = None
-        """The newest one, of any step."""
+        """The newest ``Work`` message, of any step."""
         self._steps: dict[int, LocalStep] = {}
-        """By step, ascending. There are two with a delay."""
+        """The open steps, ascending. With a delay there are two."""
         self._loading = False
         self._reading: tuple[Sha256, ...] = ()
-        """Slices of the weights that the process is loading, which stay in the home until it has done so."""
+        """Weight shards that the worker process is loading, which must stay in the home until it has finished."""
         self._report_due = False
-        """The owner has to hear something."""
+        """Whether the owner must be sent a report at the next :meth:`advance`."""
         self._reads: dict[int, Callable[[TransferEvent], None]] = {}
         self.shard_exchange = ShardExchange(self, ids, out, Flows(beside=flows), limits.sent_at_once)
 
     @property
     def microbatches(self) -> int:
-        """Of a step."""
+        """Number of microbatches per step."""
         return self.record.recipe.microbatches
 
     @property
     def updates(self) -> bool:
-        """Whether this PNode also updates the model."""
+        """Whether this PNode is also an updater of the session."""
         return self.process is not None and self.process.updates
 
     @property
     def cut(self) -> GroupPartition | None:
-        """If a group holds the model."""
+        """Partition of the model over this PNode's group; ``None`` = this machine holds it alone."""
         return self._cut if self.process is None else self.process.cut
 
     @property
     def threads(self) -> int:
-        """Number of microbatches that it computes side by side."""
+        """Number of microbatches that this contributor computes concurrently."""
         return self._threads if self.cut is None else self.cut.window
 
     @property
@@ -129,7 +129,7 @@ class ContributorSession:
     # --- messages -------------------------------------------------------------------------------------------
 
     def renew(self, ticket: m.Contribute) -> None:
-        """The link, the placement or the owner have changed."""
+        """Takes a new or repeated ticket, after a change of the connection, the placement or the owner."""
         if ticket.epoch != self.ticket.epoch:
             self.shard_exchange.stop()
             if not self.updates:  # An updater does so when it is adopted.
@@ -169,7 +169,7 @@ class ContributorSession:
         self.advance(report=True)
 
     def _report(self) -> None:
-        """Tell the owner everything that it does not know."""
+        """Sends the owner a ``Contribution`` with all progress that it has not been told."""
         self._report_due = False
         self.report_at = Instant(self._now() + self._limits.contribution_interval_s)
         message = m.Contribution(
@@ -185,7 +185,7 @@ class ContributorSession:
         self._out.append(Send(peer=self.ticket.owner, message=message))
 
     def time_passed(self, now: Instant) -> None:
-        """Tell the owner from time to time."""
+        """Sends the periodic report if it is due."""
         if self.report_at is not None and self.report_at <= now:
             self.report_at = None
             if self._work is not None:
@@ -195,12 +195,12 @@ class ContributorSession:
 
     @property
     def process(self) -> ModelProcess | None:
-        """The process, if this session has it."""
+        """The worker process, if it is assigned to this session."""
         current = self._processes.current
         return current if current is not None and current.session == self.ticket.session else None
 
     def lost(self, reason: str) -> None:
-        """The process has ended, and with it the sums. Without a ``reason``, an updater has taken it or given it up."""
+        """Ends the contribution, because the worker process and its sums are gone. Without a ``reason``, an updater took or released it."""
         if not self.refusal:
             self.end(reason or "this machine needs its process for something else")
 
@@ -215,12 +215,12 @@ class ContributorSession:
         self._settle(None)
 
     def _settle(self, step: int | None) -> None:
-        """Delete the rows that were kept as evidence, up to a step."""
+        """Deletes the examples that were retained as evidence, up to a step; ``None`` = all."""
         if self._identity is not None:
             self._out.append(Settle(session=tasks.shared(self.ticket.session), step=step))
 
     def end(self, reason: str = "") -> None:
-        """Contribute no more. ``reason``: for the owner, if it does not know. It may ask again."""
+        """Ends the contribution. A ``reason`` is reported to the owner, which may send a new ticket."""
         self.refusal = reason or "the session is withdrawn"
         if self.updates:
             # The process and the home stay as they are, and it may compute the same microbatches again.
@@ -238,10 +238,10 @@ class ContributorSession:
         self.refusal = reason
         self._report()
 
-    # --- what is missing ------------------------------------------------------------------------------------
+    # --- reconciliation -------------------------------------------------------------------------------------
 
     def advance(self, *, report: bool = False) -> None:
-        """Begin what is wanted and not there."""
+        """Starts the assigned work that is missing, and reports to the owner if that is due, or if ``report`` is set."""
         self._report_due |= report
         if self._work is not None and not self.refusal:
             self._start_missing_work(self._work)
@@ -277,7 +277,7 @@ class ContributorSession:
                     )
 
     def _next_weights(self, process: ModelProcess) -> m.Weights | None:
-        """The next ones on the way to the newest weights, if their slices have arrived."""
+        """Returns the next update or complete weights on the way to the newest version, if all their shards have arrived."""
         way = () if self._work is None or process.updates else self._work.weights
         known = [weights.version for weights in way]
         weights = next(iter(way[known.index(process.version) + 1 if process.version in known else 0 :]), None)
@@ -308,10 +308,10 @@ class ContributorSession:
             process.set_weights(weights.version, weights.step, earlier)
         self._loading, self._reading = False, ()
 
-    # --- rows -----------------------------------------------------------------------------------------------
+    # --- examples -------------------------------------------------------------------------------------------
 
     def _fetch_examples(self, work: m.Work, microbatch: int, then: Callable[[tuple[TensorRef, ...]], None]) -> None:
-        """Get the rows of a microbatch."""
+        """Fetches the examples of a microbatch from the owner's data service."""
         record, recipe, process = self.record, self.record.recipe, self.process
         assert process is not None
         rows = microbatch_rows(

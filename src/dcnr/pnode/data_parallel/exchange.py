@@ -1,4 +1,4 @@
-"""Sends, gets and adds slices of sums and weights, as the owner of a session with contributors orders (:mod:`dcnr.protocol.shards`)."""
+"""This PNode's share of the sharded tree reduction of gradients and of the broadcast of weights (:mod:`dcnr.protocol.shards`)."""
 
 from __future__ import annotations
 
@@ -17,24 +17,23 @@ from dcnr.protocol.ranges import microbatches
 
 
 class ExchangeClient(Protocol):
-    """For whom it is done."""
+    """The view that :class:`ShardExchange` has of its contributor."""
 
     ticket: m.Contribute
 
     @property
     def microbatches(self) -> int:
-        """Of a step."""
+        """Number of microbatches per step."""
 
     @property
     def process(self) -> ModelProcess | None: ...
 
     def advance(self) -> None:
-        """Weights have arrived."""
+        """Called when a shard of the weights has arrived."""
 
 
 class ShardExchange:
-    """See the module's docstring. It also knows the objects that this PNode has got or written, and deletes them. Effects are appended to
-    ``out``."""
+    """Uploads, downloads and, as a reducer, adds shards, as the owner orders. It also deletes the shards that are too old."""
 
     def __init__(
         self, contributor: ExchangeClient, ids: Ids, out: list[Effect], flows: Flows, max_uploads: int
@@ -47,18 +46,18 @@ class ShardExchange:
         self._out = out
         self._flows = flows
         self._number = 0
-        """Of the newest message."""
+        """Sequence number of the newest ``Exchange`` message."""
         self._orders: dict[int, m.Outcome | None] = {}
-        """Those that it names, by number; ``None`` = it has not ended."""
+        """Outcome of each current order, by its number; ``None`` = it has not finished."""
         self._running: dict[int, int] = {}
-        """The id of the effect, by the number of the order."""
+        """Transfer id of each running order, by the order's number."""
         self._unsent: dict[int, m.Transfer] = {}
-        """Orders to send that have not ended, in the order of their turns."""
+        """Unfinished upload orders, in the order in which they get their turn."""
         self._transfers: dict[int, Callable[[TransferEvent], None]] = {}
         self._sums: dict[Sha256, int] = {}
-        """Slices that were written here, with their steps."""
+        """Step of each gradient shard that was written on this PNode, by hash."""
         self._weights: dict[Sha256, int] = {}
-        """Those that were asked for, with their steps."""
+        """Step of each weight shard whose download was ordered, by hash."""
         self._arrived: set[Sha256] = set()
 
     # --- orders ---------------------------------------------------------------------------------------------
@@ -77,7 +76,7 @@ class ShardExchange:
                 self._unsent[transfer.number] = transfer
             else:
                 self._transfer(Upload, transfer)  # It fails at once, and so takes no turn.
-        # Older steps come first. Hashes give every sender another order, so that not all send to the same adder.
+        # Older steps come first. Hashes give every sender another order, so that not all send to the same reducer.
         self._unsent = dict(sorted(self._unsent.items(), key=lambda each: (each[1].step, each[1].object.sha256)))
         self._send()
         for transfer in message.get:
@@ -89,14 +88,14 @@ class ShardExchange:
                 self._flows.start(self._reduce(addition))
 
     def stop(self) -> None:
-        """The owner has changed, or nothing is contributed any more."""
+        """Cancels all orders, because the owner has changed or the contribution has ended."""
         self._number = 0
         self._keep(set())
         self._flows.stop()
         self._transfers = {}
 
     def _keep(self, numbers: set[int]) -> None:
-        """Give up all other orders."""
+        """Cancels all orders except those with these numbers."""
         self._orders = {number: outcome for number, outcome in self._orders.items() if number in numbers}
         self._unsent = {number: order for number, order in self._unsent.items() if number in numbers}
         for number in [number for number in self._running if number not in numbers]:
@@ -177,7 +176,7 @@ class ShardExchange:
     # --- objects --------------------------------------------------------------------------------------------
 
     def written(self, step: int, slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
-        """Slices of a sum are in the home."""
+        """Registers the shards of a gradient sum that were written to the home, and returns their descriptions for the owner."""
         shards = as_shards(slices)
         self._sums |= {each.sha256: step for each in shards}
         return shards
@@ -186,8 +185,10 @@ class ShardExchange:
         return all(each.sha256 in self._arrived for each in weights.slices)
 
     def delete_unused(self, step: int, kept: int, reading: Collection[Sha256]) -> None:
-        """Delete old slices, except those that the process is ``reading``. ``step`` is being computed. Others may still ask for the weights
-        of the ``kept`` steps before it."""
+        """Deletes gradient shards older than ``step``, and weight shards more than ``kept`` steps older, which others may need until then.
+
+        Shards that the worker process is ``reading`` stay.
+        """
         sums = [sha256 for sha256, of in self._sums.items() if of < step]
         weights = [sha256 for sha256, of in self._weights.items() if of < step - kept and sha256 not in reading]
         for sha256 in sums:
@@ -200,7 +201,7 @@ class ShardExchange:
 
 
 def release_shards(session: SessionId) -> list[Effect]:
-    """Take nothing more from others, and delete all slices of a session."""
+    """Returns the effects that refuse further uploads and delete all shards of a session."""
     shared = tasks.shared(session)
     return [
         Admit(session=shared, token=""),
@@ -210,7 +211,7 @@ def release_shards(session: SessionId) -> list[Effect]:
 
 
 def discard_received(session: SessionId) -> Effect:
-    """Delete the sums that others have sent here. Only the owner that ordered them knew their names, and a new one has them sent again."""
+    """Deletes the gradient shards that others have sent here. Only the previous owner knew their names; a new one has them sent again."""
     return Discard(session=tasks.shared(session), keep=(), guarded=True)
 
 

@@ -1,4 +1,4 @@
-"""The machines that lend their memory and threads to this PNode, their *leader*, and which part of a model each one gets."""
+"""Groups: nearby machines that lend their memory and threads to this PNode, their *leader*, to hold one model as a pipeline."""
 
 from __future__ import annotations
 
@@ -17,34 +17,36 @@ from dcnr.session.recipe import Recipe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupPartition:
-    """How a group holds a model."""
+    """The division of a model's VNodes among the machines of a group."""
 
     shares: tuple[Share, ...]
     window: int
-    """Number of microbatches that are on their way through the parts."""
+    """Number of microbatches in flight in the group's pipeline."""
     own_bytes: int
-    """What the leader needs."""
+    """Memory that the leader's own partition needs."""
 
     def needs_others_than(self, members: Sequence[Member]) -> bool:
         return not {share.address for share in self.shares} <= {"", *(member.address for member in members)}
 
 
 class MachineGroup:
-    """It has no members unless the volunteer has declared it."""
+    """The machines of the group that this PNode leads. It is empty unless the volunteer has declared a group."""
 
     def __init__(self, capabilities: Capabilities) -> None:
         self.members: tuple[Member, ...] = ()
         self._own = Room(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
 
     def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
-        """With as many microbatches at once as keep all threads busy, or as fit. ``free_bytes``: here. ``updates``: with the optimizer.
-        ``None`` = there are no members, or the model does not fit."""
+        """Partitions a model, with a window that keeps all threads busy or is as large as fits. ``None`` = no group, or it does not fit.
+
+        ``free_bytes`` is the leader's free memory. ``updates``: include the optimizer state.
+        """
         if not self.members:
             return None
         lent = (Room(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
         rooms = [replace(self._own, memory_bytes=free_bytes), *lent]
         need = partial(_needed_bytes, network, recipe, updates)
-        # Each cut lets a microbatch wait for a moment.
+        # Each boundary between machines delays a microbatch, so allow one more in flight for each.
         window, most = 0, min(sum(room.threads for room in rooms) + len(self.members), recipe.microbatches)
         while window < most:
             middle = (window + most + 1) // 2
@@ -61,7 +63,7 @@ class MachineGroup:
         return GroupPartition(shares=shares, window=window, own_bytes=need(window, parts[0], self._own.threads))
 
     def advice(self) -> str:
-        """For a PNode that has no room for a model."""
+        """Returns a hint for the volunteer whose PNode has too little memory for a model."""
         if not self.members:
             return "near machines can hold the model as a group (dcnr join --lead)"
         lent = sum(member.memory_bytes for member in self.members)

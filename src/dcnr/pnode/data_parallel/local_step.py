@@ -1,4 +1,4 @@
-"""What a contributor (:mod:`dcnr.pnode.data_parallel.contributor`) does for one step: it reads rows, computes microbatches, adds and writes their sums."""
+"""A contributor's work in one step: fetches examples, computes microbatches, accumulates their gradients and writes the sums as shards."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class StepListener(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SumSigner:
-    """Who signs sums in a community."""
+    """The identity with which a contributor in a community signs the receipts of its gradient sums."""
 
     peer: PeerId
     numeric_class: str
@@ -41,15 +41,15 @@ class SumSigner:
 class _LocalSum:
     microbatches: set[int] = field(default_factory=set)
     written: bool = False
-    """It gets nothing more."""
+    """Whether the sum is closed and being written, so that no more gradients are added to it."""
     slices: tuple[m.Slice, ...] = ()
     receipt: tuple[m.Signed, ...] = ()
     reported: bool = False
-    """The owner has heard of the slices since its newest message."""
+    """Whether the shards were reported to the owner since its newest ``Work`` message."""
 
 
 class LocalStep:
-    """The microbatches of ``step`` with the weights ``version``. Effects are appended to ``out``."""
+    """A contributor's microbatches and gradient sums of ``step``, computed with the weights ``version``."""
 
     def __init__(
         self,
@@ -66,22 +66,22 @@ class LocalStep:
         self._exchange, self._flows, self._out = exchange, flows, out
         self.step, self.version = step, version
         self.work: m.Work | None = None
-        """The newest one of this owner and placement."""
+        """The newest ``Work`` message for this step from the current owner and placement."""
         self._assigned: tuple[int, ...] = ()
-        """The microbatches that it names, in their order."""
+        """The assigned microbatches in their order, including backup copies of a straggler's."""
         self._credited: tuple[int, ...] = ()
-        """Those of them whose gradients are to be added."""
+        """The assigned microbatches that the owner credits to this PNode: only their gradients enter its sum."""
         self._examples: dict[int, tuple[TensorRef, ...] | None] = {}
-        """Of microbatches that have not begun; ``None`` = they are being read."""
+        """Prefetched examples of the microbatches that have not started; ``None`` = they are being fetched."""
         self._begun: set[int] = set()
         self._hashes: dict[int, tuple[Sha256, ...]] = {}
-        """Of the columns of the microbatches that have begun."""
+        """Hashes of the example columns of each started microbatch, for the receipt."""
         self._computed: dict[int, m.Computed] = {}
         self._uncredited: set[int] = set()
-        """Those whose gradients wait in the process."""
+        """Computed microbatches whose gradients wait in the worker process until they are credited."""
         self._sums: dict[int, _LocalSum] = {}
         self._unreported: list[int] = []
-        """Computed ones that the owner has not heard of."""
+        """Computed microbatches that have not been reported to the owner."""
 
     def follow(self, work: m.Work, compute: tuple[int, ...], repeat: tuple[int, ...]) -> None:
         self.work, self._credited = work, compute
@@ -91,13 +91,13 @@ class LocalStep:
     # --- reports --------------------------------------------------------------------------------------------
 
     def repeat_everything(self) -> None:
-        """The owner may have had no use for what it was told before."""
+        """Marks all results as unreported, because the owner may have discarded the earlier reports."""
         self._unreported = sorted(self._computed)
         for local_sum in self._sums.values():
             local_sum.reported = False
 
     def report(self) -> m.StepContribution:
-        """Everything that the owner does not know."""
+        """Returns the step's progress that has not been reported, and marks it as reported."""
         report = m.StepContribution(
             step=self.step,
             number=0 if self.work is None else self.work.number,
@@ -121,7 +121,7 @@ class LocalStep:
     # --- forgetting -----------------------------------------------------------------------------------------
 
     def forget(self, process: ModelProcess | None, microbatches: Iterable[int] | None = None) -> None:
-        """As if they had never been computed; ``None`` = all."""
+        """Discards the gradients of these microbatches (``None`` = all) and the sums that contain them, so that they can be recomputed."""
         forgotten = set(self._begun if microbatches is None else microbatches)
         if not forgotten:
             return
@@ -136,7 +136,7 @@ class LocalStep:
         }
 
     def end(self) -> None:
-        """Release its rows."""
+        """Releases the step's prefetched examples."""
         if handles := tuple(t.handle for tensors in self._examples.values() for t in tensors or ()):
             self._out.append(Release(handles=handles))
         self._examples, self._begun = {}, set()
@@ -144,11 +144,11 @@ class LocalStep:
     # --- microbatches ---------------------------------------------------------------------------------------
 
     def pending(self) -> list[int]:
-        """The microbatches that are wanted and have not begun."""
+        """Returns the assigned microbatches that have not started."""
         return [] if self.work is None else [number for number in self._assigned if number not in self._begun]
 
     def read(self, number: int, fetch: Callable[[m.Work, int, Callable[[tuple[TensorRef, ...]], None]], None]) -> None:
-        """Get the rows of one of them, also while the weights are on their way."""
+        """Prefetches the examples of a microbatch with ``fetch``, even while the weights are still on their way."""
 
         def arrived(tensors: tuple[TensorRef, ...]) -> None:
             if number in self._examples:
@@ -162,7 +162,7 @@ class LocalStep:
             fetch(self.work, number, arrived)
 
     def compute(self, process: ModelProcess, work: m.Work, threads: int) -> bool:
-        """Begin what is possible. ``True`` = that was everything."""
+        """Starts pending microbatches in order, as far as examples and threads allow. Returns whether all have started."""
         for number in self.pending():
             rows = self._examples.get(number)
             if rows is None or not process.has_capacity(threads):
@@ -175,7 +175,7 @@ class LocalStep:
         self._begun.add(number)
         self._hashes[number] = tuple(Sha256(column.digest or "") for column in rows)
         if self._identity is not None:
-            # As evidence of a wrong sum. Any microbatch may become part of an audit while it is being computed.
+            # Retain the examples as evidence: any microbatch may become part of an audit while it is being computed.
             self._out += (Retain(session=tasks.shared(work.session), step=work.step, tensor=each) for each in rows)
 
         def finished(result: tasks.MicrobatchDone) -> None:
@@ -198,15 +198,15 @@ class LocalStep:
         process.run(task).ask(finished)
 
     def _valid(self, work: m.Work) -> tuple[int, ...]:
-        """The number of targets of each cost."""
+        """Returns the step's number of valid targets for each loss."""
         valid = {cost.vnode: cost.count for cost in work.valid_targets}
         return tuple(valid[cost.node_id] for cost in self._definition.costs)
 
     # --- sums -----------------------------------------------------------------------------------------------
 
     def add(self, process: ModelProcess, work: m.Work) -> None:
-        """Add the gradients that the owner credits, and write the sums that it wants."""
-        # Others have got the credit for what was repeated here.
+        """Gradient accumulation: adds the credited gradients to the open sum, and writes the closed sums that the owner wants delivered."""
+        # Discard the backup copies for which another contributor got the credit.
         self.forget(process, self._uncredited.difference(self._assigned))
         for number, local_sum in list(self._sums.items()):
             if number >= work.sum:

@@ -1,4 +1,4 @@
-"""The sessions to which this PNode contributes: accepts and refuses them, and passes messages and events on to each."""
+"""The data-parallel sessions to which this PNode contributes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from dcnr.protocol import messages as m
 
 
 class ContributorSessions(dict[SessionId, ContributorSession]):
-    """Those of this PNode."""
+    """This PNode's contributors, by session. It accepts or refuses their tickets, and routes messages and events to them."""
 
     def __init__(
         self,
@@ -39,8 +39,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         forbids: Callable[[NetworkId, DatasetId], str],
         identity: SumSigner | None,
     ) -> None:
-        """``flows``: of the PNode, which lists those here. ``free_bytes``: memory that nobody has reserved. ``forbids``: why the charter does
-        not allow to contribute to a session."""
+        """``free_bytes`` returns the unreserved memory. ``forbids`` returns why the charter forbids a session, or ''."""
         super().__init__()
         self.now = Instant(0.0)
         self._processes = processes
@@ -54,7 +53,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         self._identity = identity
 
     def take(self, ticket: m.Contribute, away: str) -> None:
-        """``away``: why this PNode takes nothing new; '' = it does."""
+        """Accepts, renews or refuses a contributor's ticket. ``away`` says why this PNode accepts no new work; '' = it does."""
         session, known = ticket.session, self.get(ticket.session)
         if self._fence.refuses(ticket.owner, session, ticket.epoch) or (known and known.ticket.epoch > ticket.epoch):
             return
@@ -129,7 +128,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             contributor.end()
 
     def make_room(self) -> int:
-        """Something else needs the memory of this PNode. Returns how much becomes free."""
+        """Ends the contributions that reserve memory, because other work needs it. Returns the number of freed bytes."""
         freed = 0
         for contributor in self.values():
             if not contributor.refusal and contributor.reserved_bytes:
@@ -154,7 +153,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         return sum(contributor.reserved_bytes for contributor in self.values() if not contributor.refusal)
 
     def progress(self) -> Iterator[m.Progress]:
-        """For heartbeats, so that an owner which does not know of a contributor can withdraw the session."""
+        """Yields a heartbeat entry for each contributor, so that an owner that does not know of it can withdraw the session."""
         for contributor in self.values():
             yield m.Progress(
                 session=contributor.ticket.session,
@@ -170,8 +169,10 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         return [contributor.report_at for contributor in self.values()]
 
     def time_passed(self, now: Instant, away: str) -> None:
-        """``away``: why this PNode hands over what it does; '' = it does not. Contributors just end, because that costs the others nothing.
-        Who updates the model goes on until it has another place."""
+        """Sends due reports and removes ended contributors. ``away`` says why this PNode hands its work over; '' = it does not.
+
+        Contributors then simply end, which costs the others nothing. An updater continues until it is replaced.
+        """
         for session, contributor in list(self.items()):
             if away and not contributor.refusal and not contributor.updates:
                 contributor.end(away)

@@ -1,10 +1,8 @@
-"""Tasks for the process that computes microbatches of a session whose gradients are whole numbers, and may update the model.
+"""Tasks for the worker process of data-parallel training, which computes quantized gradients, reduces them, and may run the optimizer.
 
-They are run like those of :mod:`dcnr.pnode.tasks`, by a worker of their own (:class:`dcnr.runtime.process_worker.ProcessWorker`): microbatches
-side by side, everything else in order. Credits and sums of a step that is over have no effect, and do not fail.
-
-Objects lie in the home, by their sha256: states under the session, and sums, updates and complete weights, which others may need, under
-:func:`~dcnr.ids.shared`. These three are written in slices, from 1 to :data:`dcnr.session.shards.SHARDS_MOST`, and each slice is an object.
+:class:`dcnr.runtime.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Credits and sums of a
+finished step have no effect, and do not fail. Objects are files in the home, named by their sha256: states under the session; gradient
+sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SLICES_MOST`` shards (*slices*).
 """
 
 from __future__ import annotations
@@ -19,86 +17,85 @@ from dcnr.ids import shared as shared
 from dcnr.machine import TensorRef
 
 Microbatches = tuple[int, ...]
-"""Ascending numbers of microbatches."""
+"""Indexes of microbatches, ascending."""
 MEMBER_LOST = "a member of its group is lost"
-"""The beginning of the reason for which a task fails, if that has nothing to do with the session."""
+"""Prefix of a task's failure reason if a machine of the group was lost, which is not the session's fault."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """What one machine of a group holds."""
+    """The VNodes and threads of one machine of a group."""
 
     address: str
-    """Of a member; '' = the leader."""
+    """Address of the group machine; '' = the leader."""
     vnodes: tuple[VNodeId, ...]
     threads: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Open:
-    """Load the complete model as it is after ``step``. The first task of a session here. Result: :class:`Opened`.
+    """Load the whole model as it is after ``step``, replacing any open one. The first task of a session. Result: :class:`Opened`.
 
-    ``states``: the objects of VNodes. Those that are not named begin as the seed says. ``weights``: all slices of :class:`WriteWeights`,
-    in their order, instead of them. It replaces a session that is open.
+    ``states`` names state objects; other VNodes are initialized from the seed. ``weights``, the ordered shards of a :class:`WriteWeights`,
+    may be given instead.
     """
 
     session: SessionId
     definition: str
-    """As in the ticket, and so is the record."""
+    """Canonical JSON of the model, as in the ticket. ``record`` is that of the session's record."""
     record: str
     step: int
     states: tuple[tuple[VNodeId, Sha256], ...] = ()
     begin: bool = False
-    """The states are those of another session: use only the weights."""
+    """Whether the states come from another session, so that only their weights are used."""
     weights: tuple[Sha256, ...] = ()
     updates: bool = False
-    """Also keep the optimizer."""
+    """Whether to keep the optimizer state too, as an updater does."""
     shares: tuple[Share, ...] = ()
-    """If a group holds the model."""
+    """The partition of each machine, if a group holds the model."""
     window: int = 0
-    """Then: the number of microbatches that are computed at once."""
+    """Number of microbatches in flight, if a group holds the model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Opened:
     columns: tuple[str, ...]
-    """Those that a microbatch needs, in their order."""
+    """Dataset columns that a microbatch needs, in their order."""
     version: str
-    """As in :class:`ModelUpdated`."""
+    """Version hash of the loaded weights, as in :class:`ModelUpdated`."""
     earlier: str
-    """The version that the next step reads. It is another one only with a delay."""
+    """Version hash of the weights that the next step reads. It differs from ``version`` only with a delay."""
     seconds: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Microbatch:
-    """Compute a microbatch of the step after that of the weights, or with a delay of one of the next two. Its gradient waits for :class:`Credit`. Result: :class:`MicrobatchDone`.
+    """Run forward and backward for a microbatch of the next step (with a delay, of the next two). Result: :class:`MicrobatchDone`.
 
-    It fails if the update of its step comes before it is complete: nobody needs it then.
+    The gradient is kept apart until :class:`Credit`. The task fails if its step's update comes first: nobody needs it then.
     """
 
     step: int
     microbatch: int
     columns: tuple[TensorRef, ...]
-    """The rows, by column as in :class:`Opened`."""
+    """The examples, one tensor for each of ``Opened.columns``."""
     valid_targets: tuple[int, ...]
-    """For each cost, of the whole step."""
+    """Number of valid targets for each loss, counted over the whole step."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MicrobatchDone:
     losses: tuple[float, ...]
-    """Of each cost, unweighted."""
+    """Unweighted value of each of the model's losses."""
     squares: tuple[tuple[str, float], ...]
-    """For each activation that a metric of the network names, the metric and its sum of squares."""
+    """(metric name, sum of squares) for each activation that a metric of the model names."""
     finite: bool
     seconds: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credit:
-    """Of the microbatches that wait, add these to the sum of the step, and forget ``dropped``. Others stay. A repetition has no effect.
-    Result: :class:`Credited`."""
+    """Accumulate the gradients of ``microbatches`` into the step's sum, and discard ``dropped``. Idempotent. Result: :class:`Credited`."""
 
     step: int
     microbatches: Microbatches
@@ -107,15 +104,14 @@ class Credit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credited:
-    """``missing``: those that were neither here nor credited before, because this process has started since."""
+    """Result of :class:`Credit` and :class:`Forget`. ``missing``: microbatches whose gradients were lost in a restart of the process."""
 
     missing: Microbatches
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forget:
-    """Forget microbatches, whether they wait or have credit, and all sums that have some of them. They may be computed again. Result:
-    :class:`Credited`."""
+    """Discard the gradients of microbatches, and all sums with any of them, so that they can be recomputed. Result: :class:`Credited`."""
 
     step: int
     microbatches: Microbatches
@@ -123,18 +119,18 @@ class Forget:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteSum:
-    """Write what was credited since the last sum of the step, and begin a new one. Result: :class:`Sliced`."""
+    """Write the step's open gradient sum to the home as shards, and start a new sum. Result: :class:`Sliced`."""
 
     step: int
     slices: int
-    """There are exactly this many, with about equal numbers of values. All sums of a step must have the same number."""
+    """Number of shards, which have about equal numbers of values. It must be the same for all sums of a step."""
     digests: bool = False
-    """Also hash the numbers of each slice."""
+    """Whether to also hash the integers of each shard, for a receipt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
-    """An object in the home."""
+    """Hash and size of an object that a task has written to the home."""
 
     sha256: Sha256
     size_bytes: int
@@ -142,45 +138,44 @@ class Written:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sliced:
-    """Something that was written in slices. Without any, there was nothing to write. ``microbatches``: of a sum."""
+    """The shards that a task has written; none = there was nothing to write. ``microbatches`` are those in a gradient sum."""
 
     slices: tuple[Written, ...]
     microbatches: Microbatches = ()
     digests: tuple[Sha256, ...] = ()
-    """Other than the hashes of the objects, they do not depend on the library that codes them."""
+    """Hash of each shard's integers. Unlike the object's hash, it does not depend on the compression library."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddSlices:
-    """Add the same slice of several sums, and write the total, which is that slice of a sum, too. Result: :class:`Written` or
-    :class:`Unusable`.
+    """Reduce: add the same shard of several gradient sums, and write the total as a shard. Result: :class:`Written` or :class:`Unusable`.
 
-    The weights may be those of any step. Fails if two parts have a microbatch in common.
+    It does not depend on the loaded weights. It fails if two inputs have a microbatch in common.
     """
 
     step: int
     slice: int
-    """From 0."""
+    """Index of the shard, from 0."""
     slices: int
     parts: tuple[tuple[Sha256, Microbatches], ...]
     digests: tuple[Sha256, ...] = ()
-    """Of the first parts, as in :class:`Sliced`; an empty one is not compared."""
+    """Expected digests (``Sliced.digests``) of the first inputs; an empty one is not compared."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unusable:
-    """A part is missing or not finite, is another slice, or has other microbatches or another digest than it is said to have."""
+    """A reduction has failed, because an input is missing, not finite, another shard, or has other microbatches or digest than declared."""
 
     part: int
-    """From 0. Several may name the same object."""
+    """Index of the faulty input in ``AddSlices.parts``. Several inputs may name the same object."""
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddSum:
-    """Add a slice of a sum to the gradient of the step. Its own are added in the same way. Result: :class:`Gathered`.
+    """Add a shard of a gradient sum, even the updater's own, to the step's total gradient. Idempotent. Result: :class:`Gathered`.
 
-    A repetition has no effect. Fails if it is another slice, or has other microbatches than these, or one that this slice has already.
+    It fails if the object is another shard, has other microbatches than declared, or has one that was already added.
     """
 
     step: int
@@ -193,26 +188,26 @@ class AddSum:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gathered:
     microbatches: int
-    """How many this slice of the gradient has now."""
+    """Number of microbatches that this shard of the total gradient now contains."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpdateModel:
-    """Clip the gradient and update all VNodes. Result: :class:`ModelUpdated`. Fails if a slice of the gradient lacks a microbatch."""
+    """Clip the total gradient and run the optimizer step. Fails if a shard lacks a microbatch. Result: :class:`ModelUpdated`."""
 
     step: int
     slices: int
-    """Of the update."""
+    """Number of shards in which the weight update is written."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModelUpdated:
-    """If a VNode is not finite, the update has no slices and the version is empty."""
+    """Result of the optimizer step. If a VNode's weights are not finite, the update has no shards and the version is empty."""
 
     update: Sliced
-    """Others make the same weights from it. Equal updates may be coded differently on different machines: compare versions."""
+    """The quantized weight update, which contributors apply. Its compressed bytes may differ between machines: compare versions."""
     version: str
-    """The sha256 of the step and of all newest published weights and widths. It does not depend on how a process got them."""
+    """Hash of the step and of the newest weights and quantization scales. It does not depend on how a process got them."""
     grad_scale: float
     metrics: tuple[tuple[str, float], ...]
     not_finite: tuple[VNodeId, ...]
@@ -221,11 +216,11 @@ class ModelUpdated:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplyUpdate:
-    """Make the weights after ``step`` from those before it. Result: :class:`Applied`."""
+    """Apply the updater's quantized weight update of ``step`` to the local weights. Result: :class:`Applied`."""
 
     step: int
     slices: tuple[Sha256, ...]
-    """All of the update, in their order."""
+    """Hashes of all shards of the update, in their order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -242,24 +237,21 @@ class WriteStates:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatesWritten:
-    """(VNode, sha256, bytes)."""
+    """Result of :class:`WriteStates`: (VNode, sha256, size in bytes) of each state object."""
 
     states: tuple[tuple[VNodeId, Sha256, int], ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteWeights:
-    """Write what a new contributor needs: the weights of all VNodes, and the widths of the next gradients. Result: :class:`Sliced`.
-
-    The process need not be one that updates.
-    """
+    """Write all weights and quantization scales as shards, for a new contributor. Needs no optimizer state. Result: :class:`Sliced`."""
 
     slices: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Close:
-    """End the session here, and the process. Result: :class:`Closed`. Tasks that are still open fail."""
+    """Close the session and end the worker process. Tasks that are still running fail. Result: :class:`Closed`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -269,10 +261,10 @@ class Closed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measure:
-    """Compute a second, to find the numeric class of this process. It needs no session. Result: :class:`Measured`."""
+    """Run kernels for about a second to find the process's numeric class and speed. Needs no session. Result: :class:`Measured`."""
 
     portable: bool
-    """Whether it has the portable kernels."""
+    """Whether the process uses the portable kernels."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -280,7 +272,7 @@ class Measured:
     numeric_class: str
     class_facts: tuple[str, ...]
     gflops: float
-    """Of one thread."""
+    """Measured speed of one thread."""
 
 
 Task = Any
@@ -297,7 +289,7 @@ _KINDS: dict[str, type[Any]] = {
 
 
 def pack(message: Any, content: Callable[[TensorRef], memoryview]) -> bytes:
-    """A task or a result for another process: a line of JSON, then the bytes of its tensors."""
+    """Serializes a task or a result for another process: a line of JSON, then the bytes of its tensors."""
     tensors: list[memoryview] = []
 
     def plain(value: Any) -> Any:
@@ -320,7 +312,7 @@ def _no_tensor(shape: tuple[int, ...], dtype: str, data: memoryview) -> TensorRe
 
 
 def unpack(data: bytes, keep: Callable[[tuple[int, ...], str, memoryview], TensorRef] = _no_tensor) -> Any:
-    """What :func:`pack` was given. ``keep`` gets the shape, the dtype and the bytes of each tensor."""
+    """Deserializes the output of :func:`pack`. ``keep`` gets the shape, the dtype and the bytes of each tensor."""
     head, _, _ = data.partition(b"\n")
     rest, at = memoryview(data), len(head) + 1
 

@@ -1,7 +1,6 @@
-"""Updates the complete model of a session with the sums of its contributors (:mod:`dcnr.pnode.data_parallel.contributor`), and publishes the weights.
+"""The updater of data-parallel training: adds up the reduced gradients, runs the optimizer step, and publishes the weight update.
 
-A :class:`~dcnr.pnode.hosting.host.Host` has these parts in place of those that compute microbatches. The states are in the process that computes them,
-and their objects in the home.
+The model's states live in the worker process, which the updater shares with this PNode's contributor.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from dcnr.protocol.ranges import microbatches
 
 
 class UpdaterStateLoader(StateLoader):
-    """Gets the states of all VNodes into the home. ``open`` is called when they are there."""
+    """Downloads all state objects into the home, for the worker process to load. ``open`` is called when they are there."""
 
     def __init__(self, host: Assignment, receipts: Receipts, open: Callable[[], None]) -> None:
         super().__init__(host, receipts, lambda vnode: None)
@@ -50,7 +49,7 @@ class UpdaterStateLoader(StateLoader):
 
 
 class UpdaterSnapshots(SnapshotWriter):
-    """The process writes the objects."""
+    """Snapshots of an updater, whose state objects the worker process writes directly to the home."""
 
     process: ModelProcess
 
@@ -59,7 +58,7 @@ class UpdaterSnapshots(SnapshotWriter):
         self._delete_since(before.objects())
 
     def _uploads_most(self) -> float:
-        """Sums need the line, too."""
+        """Returns the limit of concurrent uploads, which leaves uplink bandwidth for gradient shards."""
         return self._host.limits.sent_at_once
 
     async def _write(self, step: int, vnodes: list[VNodeId]) -> None:
@@ -68,7 +67,7 @@ class UpdaterSnapshots(SnapshotWriter):
             self._in_home(vnode, step, sha256, size_bytes)
 
     def _delete_since(self, before: Collection[Sha256]) -> None:
-        """By name, because the process may be writing others."""
+        """Deletes obsolete objects by name, because the worker process may be writing new ones."""
         if unused := tuple(sorted(set(before) - self.objects())):
             self._host.out.append(Delete(session=self._host.session, objects=unused, own=True))
 
@@ -171,7 +170,7 @@ class UpdaterHost(Host):
         self._advance()
 
     def gather(self, message: m.Gather) -> None:
-        """A repetition is answered again."""
+        """Takes the owner's order to run the optimizer step with the given gradient shards. A repeated order is answered again."""
         self._request = message
         self._advance()
 
@@ -236,7 +235,7 @@ class UpdaterHost(Host):
         return replace(published, version=done.version, earlier=process.earlier, weights=(weights,))
 
     def _discard(self) -> None:
-        """Published weights that nobody needs any more. Sums may be arriving, so they are deleted by name."""
+        """Deletes published weights that are too old. They are deleted by name, because gradient shards may be arriving."""
         old = [self._published.pop(step) for step in sorted(self._published)[: -self.limits.published_kept]]
         if unused := tuple(each.sha256 for one in old for weights in one.weights for each in weights.slices):
             self.out.append(Delete(session=self._shared, objects=unused))

@@ -1,5 +1,7 @@
-"""The process in which this PNode computes microbatches of a session, and may update its model. It is there for one session at a time. The
-contributor (:mod:`dcnr.pnode.data_parallel.contributor`) and the updater (:mod:`dcnr.pnode.data_parallel.updater`) of the session share it, and with it the weights."""
+"""The state machine's view of the data-parallel worker process, which holds the model of one session at a time.
+
+The session's contributor and updater share the process, and with it the weights.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +18,25 @@ from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
 from dcnr.pnode.jobs import Ids
 
 WORKER = 1
-"""The number of the worker that runs its tasks."""
+"""Index, in ``Compute`` effects, of the worker that runs the data-parallel tasks."""
 Restarted = Callable[[SessionId, str], None]
-"""Hears that a worker process is replaced: for which session ('' = none), and why."""
+"""Callback for the restart of a worker process, with the session ('' = none) and the reason."""
 
 
 class ProcessListener(Protocol):
-    """Who uses the process."""
+    """Receives changes of the worker process. The hosts and the contributors implement it."""
 
     def process_changed(self, process: ModelProcess) -> None:
-        """It has other weights."""
+        """Called when the worker process has new weights."""
         ...
 
     def process_lost(self, process: ModelProcess, reason: str) -> None:
-        """It has ended, and with it everything that it had. ``reason``: what has failed; '' = somebody else needs it."""
+        """Called when the worker process has ended and lost its state. ``reason`` is the failure; '' = it was needed for other work."""
         ...
 
 
 class ModelProcess:
-    """The process, for one session."""
+    """The worker process while it is assigned to one session: the version of its weights, and the tasks that it runs."""
 
     def __init__(
         self,
@@ -45,42 +47,41 @@ class ModelProcess:
         cut: GroupPartition | None,
         processes: ModelProcessManager,
     ) -> None:
-        """``updates``: it also has the optimizer. ``delay``: of the recipe. ``cut``: if a group holds the model."""
+        """``updates``: the process also holds the optimizer state. ``delay`` is the recipe's. ``cut`` is set if a group holds the model."""
         self.cut = cut
         self.session = session
         self.updates = updates
         self.delay = delay
         self.version = ""
-        """Of its weights; '' = it has none."""
+        """Version hash of the loaded weights; '' = none are loaded."""
         self.earlier = ""
-        """The version that the next step reads."""
+        """Version hash of the weights that the next step reads. It differs from ``version`` only with a delay."""
         self.step = -1
-        """After which they are."""
+        """The step whose optimizer step produced the loaded weights."""
         self.columns: tuple[str, ...] = ()
-        """Those that a microbatch needs."""
+        """Dataset columns that a microbatch needs."""
         self.ended = False
         self._processes = processes
         self.computing = 0
-        """Number of microbatches that it has."""
+        """Number of submitted microbatches that have not returned."""
         self._changing = 0.0
-        """While the weights change: microbatches up to this step end."""
+        """While the weights are being changed, the last step whose microbatches are aborted; otherwise 0."""
 
     def run(self, task: tasks.Task) -> Asked[Any]:
-        """The result of a task. There is none if it fails, because then the process ends. Only of
-        :class:`~dcnr.pnode.data_parallel.tasks.AddSlices`, which changes nothing, it is the reason then."""
+        """Returns an awaitable for a task's result. A failure ends the process, except in ``AddSlices``, whose result is then the reason."""
         return Asked(lambda then: self._processes.submit(self, task, then))
 
     def has_capacity(self, threads: int) -> bool:
-        """Whether another microbatch may be passed to it, so that ``threads`` compute: one waits, so that none waits for the event loop."""
+        """Whether another microbatch may be submitted. One more than ``threads`` is queued, so that no thread waits for the event loop."""
         return not self.ended and self.computing <= threads
 
     def computes(self, step: int, version: str) -> bool:
-        """Whether it has the weights for a step, and keeps them for the moment."""
+        """Whether the process has the weights ``version`` for ``step``, and is not about to replace them."""
         read = self.earlier if step == self.step + 1 else self.version
         return not self.over(step) and version == read
 
     async def change(self, task: tasks.Open | tasks.UpdateModel | tasks.ApplyUpdate) -> Any:
-        """Run a task that changes the weights. Microbatches that are of no use with the new ones end without a result."""
+        """Runs a task that changes the weights. Microbatches that the new weights make obsolete end without a result."""
         self._changing = math.inf if isinstance(task, tasks.Open) else task.step
         if isinstance(task, tasks.Open) and self.cut is not None:
             task = replace(task, shares=self.cut.shares, window=self.cut.window)
@@ -90,19 +91,19 @@ class ModelProcess:
         return result
 
     def set_weights(self, version: str, step: int, earlier: str | None = None) -> None:
-        """It has these weights. ``earlier``: if it has opened them."""
+        """Records the newly loaded weights, and notifies the listeners. ``earlier`` is given after ``Open``."""
         self.earlier = (earlier or self.version) if self.delay else version
         self.version, self.step, self._changing = version, step, 0
         for user in self._processes.users:
             user.process_changed(self)
 
     def over(self, step: int) -> bool:
-        """Whether it has no weights for the microbatches of a step."""
+        """Whether the process lacks the weights for the microbatches of ``step``, or is replacing them."""
         return not max(self.step, self._changing) < step <= self.step + 1 + self.delay
 
 
 class ModelProcessManager:
-    """Gives the process to one session after the other. Effects are appended to ``out``."""
+    """Assigns the worker process to one session at a time, and routes its tasks and results. Effects are appended to ``out``."""
 
     def __init__(
         self, threads: int, group: MachineGroup, ids: Ids, out: list[Effect], restarted: Restarted = lambda *_: None
@@ -110,22 +111,22 @@ class ModelProcessManager:
         self.group = group
         self._restarted = restarted
         self.threads = threads
-        """Number of microbatches that it can compute side by side."""
+        """Number of microbatches that the worker process can compute concurrently."""
         self.current: ModelProcess | None = None
         self.users: tuple[ProcessListener, ...] = ()
         self._ids = ids
         self._out = out
         self._tasks: dict[int, tuple[ModelProcess | None, tasks.Task, Callable[[Any], None]]] = {}
         self._tasks_sent = False
-        """Since it was closed."""
+        """Whether the worker process has been sent a task since it was last closed."""
         self._closing = False
         self._held: list[tuple[ModelProcess, tasks.Task, Callable[[Any], None]]] = []
-        """Tasks that wait until it is closed."""
+        """Tasks that are held back until the worker process has finished closing."""
 
     def begin(
         self, session: SessionId, *, updates: bool, delay: int = 0, cut: GroupPartition | None = None
     ) -> ModelProcess:
-        """Give it to a session, whose first task is :class:`~dcnr.pnode.data_parallel.tasks.Open`. Who has it loses everything."""
+        """Assigns the worker process to a session, whose first task must be ``Open``. The previous session loses its state."""
         before, process = self.current, ModelProcess(session, updates=updates, delay=delay, cut=cut, processes=self)
         self.current = process
         # Microbatches do not wait for other tasks, so one of another session could begin after the model of this one is open.
@@ -135,7 +136,7 @@ class ModelProcessManager:
         return process
 
     def end(self, reason: str = "") -> None:
-        """``reason``: see :meth:`ProcessListener.process_lost`."""
+        """Closes the worker process and notifies the listeners. ``reason`` is the failure; '' = there was none."""
         process, self.current = self.current, None
         if process is not None and reason.startswith((HUNG, tasks.MEMBER_LOST)):
             self._restarted(process.session, reason)
@@ -143,7 +144,7 @@ class ModelProcessManager:
         self._lose(process, reason)
 
     def regroup(self, members: tuple[Member, ...]) -> None:
-        """A member that has come gets a part of the next model that is opened."""
+        """Updates the group's machines, and ends the process if it used a lost one. A new machine is used from the next ``Open`` on."""
         self.group.members = members
         if self.current is not None and self.current.cut is not None and self.current.cut.needs_others_than(members):
             self.end(tasks.MEMBER_LOST)
@@ -160,7 +161,7 @@ class ModelProcessManager:
                 user.process_lost(process, reason)
 
     def submit(self, process: ModelProcess, task: tasks.Task, then: Callable[[Any], None]) -> None:
-        """Takes over the references to the rows of a microbatch."""
+        """Sends a task to the worker process, or holds it back during a close. Takes over the references to a microbatch's examples."""
         if not process.ended:
             process.computing += isinstance(task, tasks.Microbatch)
             if self._closing:
@@ -175,7 +176,7 @@ class ModelProcessManager:
         self._out.append(Compute(task=number, worker=WORKER, what=task))
 
     def _closed(self) -> None:
-        """The process takes no task between the last one and its result."""
+        """Submits the held-back tasks. The worker process accepts none between ``Close`` and its result."""
         self._closing = self._tasks_sent = False
         held, self._held = self._held, []
         for process, task, then in held:

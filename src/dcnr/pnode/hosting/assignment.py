@@ -1,7 +1,4 @@
-"""What a ticket assigns to this PNode: a part of a session's network, and the ways to the worker and to the owner of the session.
-
-All parts of a :class:`~dcnr.pnode.hosting.host.Host` share it.
-"""
+"""The context that all components of a :class:`~dcnr.pnode.hosting.host.Host` share."""
 
 from __future__ import annotations
 
@@ -23,12 +20,12 @@ from dcnr.session.recipe import Recipe
 from dcnr.session.rows import RowOrder
 
 Sign = Callable[[str, bytes], m.Signed]
-"""Signs a statement for a purpose with the key of this PNode."""
+"""Function that signs (purpose, statement) with this PNode's key."""
 
 
 @dataclass(eq=False, kw_only=True)
 class Assignment:
-    """See the module's docstring. Effects are appended to ``out``, which the root machine empties."""
+    """The segments and states that a ticket assigns to this PNode, with the queue of their jobs and the reports to the owner."""
 
     tickets: m.Tickets
     network: Network
@@ -39,12 +36,12 @@ class Assignment:
     limits: Limits
     out: list[Effect]
     sign: Sign | None = None
-    """``None``: the network has no identities."""
+    """Signs with this PNode's key; ``None`` = the network has no identities."""
     numeric_class: str = ""
     order: RowOrder | None = None
-    """All rows of the session, so that they can be read ahead."""
+    """Order of all examples of the session, for prefetching."""
     flows: Flows = field(default_factory=Flows)
-    """Stopped when the host is dropped."""
+    """The host's flows, which are stopped when it is dropped."""
 
     def __post_init__(self) -> None:
         tickets = self.tickets
@@ -52,16 +49,16 @@ class Assignment:
         self.epoch, self.owner = tickets.epoch, tickets.owner
         self.serving = tickets.serving
         self.auditing = tickets.session.startswith(AUDIT)
-        """Steps of another PNode are computed again. What they sent is only hashed."""
+        """Whether this host recomputes another PNode's steps as an auditor. Its outputs are then hashed, not sent."""
         self.temporary = self.serving or self.auditing
-        """It has no log, fence or snapshots, and ends when it is not used for some time."""
+        """Whether this host serves or audits. It then has no log, fence or snapshots, and expires when it is not used."""
         self.stored_in: SessionId = tickets.trained if self.temporary else self.session
-        """The session whose objects are read; for serving, the trained one."""
+        """The session whose stored objects are read; for serving and audits, the training session."""
         self.neighbours = {n.peer: n for n in tickets.neighbours}
         self.neighbours[self.me] = m.Neighbour(peer=self.me, incarnation=self.incarnation, addresses=())
         placement = {place.vnode: str(place.peer) for place in tickets.placement}
         self.all_segments = self.network.segments(placement, frozenset(placement) if self.serving else None)
-        """Also those on other PNodes."""
+        """All segments of the model, including those on other PNodes."""
         self.segments = {s.index: s for s in self.all_segments if s.host == self.me}
         self.enters = {edge: s for s in self.all_segments for edge in s.in_edges}
         self.leaves = {edge: s for s in self.all_segments for edge in s.out_edges}
@@ -79,7 +76,7 @@ class Assignment:
             for v in dict.fromkeys(needed)
         }
         self.begins_after = 0 if self.serving else tickets.base_step
-        """The step before the first. What is served begins with step 1, whatever the step of its checkpoint."""
+        """The step before this host's first one. Serving starts with step 1, whatever the step of its checkpoint."""
         self.reports = ReportSender(self, self.begins_after)
         self._jobs: list[tuple[int, int, int, int, Job]] = []
         self._job_count = 0
@@ -89,8 +86,7 @@ class Assignment:
     def compute(
         self, rank: int, step: int, microbatch: int, vnode: VNodeId, build: Callable[[], tasks.Task]
     ) -> Asked[Any]:
-        """Let the worker run the task that ``build`` makes just before it starts. The answer is its result. There is none if the task
-        fails: the owner decides what follows."""
+        """Queues a compute task, which ``build`` creates just before it starts. If it fails, no result comes: the owner decides."""
 
         def queue(done: Callable[[Any], None]) -> None:
             self._job_count += 1
@@ -100,18 +96,18 @@ class Assignment:
         return Asked(queue)
 
     def next_job(self) -> Job | None:
-        """The most urgent job, taken off the queue."""
+        """Pops the job with the highest priority."""
         return heapq.heappop(self._jobs)[4] if self._jobs else None
 
     def has_job(self) -> bool:
         return bool(self._jobs)
 
     def handles(self, vnodes: Iterable[VNodeId]) -> tasks.States:
-        """The states of these VNodes, as far as they are loaded."""
+        """Returns the handles of those of these VNodes' states that are loaded."""
         return tuple((v, handle) for v in vnodes if (handle := self.states[v].handle) is not None)
 
     def expected(self, edge: int, digest: Sha256 | None = None) -> TensorRef:
-        """A tensor on an edge, as another PNode sends or keeps it."""
+        """Returns the shape and dtype of the tensors on an edge, as a reference without a handle."""
         ends = self.network.definition.edges[edge]
         spec = self.network.vnodes[ends.source].outputs[ends.source_slot]
         return TensorRef(handle=Handle(0), shape=(self.tickets.rows, *spec.shape), dtype=spec.dtype, digest=digest)
@@ -119,7 +115,7 @@ class Assignment:
     # --- the owner ------------------------------------------------------------------------------------------
 
     def report(self, step: int, message: m.Message, *, waits: bool = False) -> None:
-        """See :meth:`ReportSender.send`."""
+        """Sends a report to the owner, and keeps it for retransmission (:meth:`ReportSender.send`)."""
         self.reports.send(step, message, waits=waits)
 
     def fail(self, vnode: VNodeId, step: int, microbatch: int, cause: str, reason: str) -> None:

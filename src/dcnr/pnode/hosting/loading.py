@@ -1,4 +1,4 @@
-"""Loads the states of one host: from an object of the store or of another PNode, or initial ones."""
+"""Loads the weights and optimizer states of a host's VNodes: from the store, from a peer snapshot, or from the seed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dcnr.protocol import messages as m
 
 
 class StateLoader:
-    """See the module's docstring. ``loaded`` is called with each VNode whose state is here."""
+    """Downloads and loads the states of one host. ``loaded`` is called with each VNode whose state is ready."""
 
     def __init__(self, host: Assignment, receipts: Receipts, loaded: Callable[[VNodeId], None]) -> None:
         self._host = host
@@ -29,7 +29,7 @@ class StateLoader:
         """Number of states that were read from this machine's disk."""
 
     def begin(self) -> None:
-        """Load everything, once."""
+        """Starts loading all states. Idempotent."""
         if self._begun:
             return
         self._begun = True
@@ -67,7 +67,7 @@ class StateLoader:
         self._host.flows.start(self._create(vnode, handle))
 
     def transfer_failed(self, id: int, reason: str) -> None:
-        """Read the state from the next PNode that keeps it, or report the failure."""
+        """Retries the download from the next replica holder, or reports the failure."""
         vnode = self._downloads.pop(id)
         state = self._host.states[vnode]
         if len(state.ref.holder) > 1:
@@ -78,7 +78,7 @@ class StateLoader:
             self._host.fail(vnode, self._host.begins_after, 0, "state", reason)
 
     def adopted(self, token: str) -> None:
-        """The owner has changed: read with its token what is not here yet."""
+        """Restarts the outstanding downloads with the token of the session's new owner."""
         for state in self._host.states.values():
             if not state.ref.holder:
                 state.ref = replace(state.ref, token=token)
@@ -119,7 +119,7 @@ class StateLoader:
         self._loaded(vnode)
 
     def clear(self) -> list[Handle]:
-        """Forget what is being loaded. The caller releases the handles."""
+        """Abandons the loads in progress. Returns their handles, which the caller releases."""
         handles = list(self._sources.values())
         self._sources = {}
         return handles

@@ -1,7 +1,4 @@
-"""What a host reports to the owner of its session. It is kept for as long as a new link or a new owner may need it.
-
-Every message costs the owner much more than its content. So reports for which nothing waits are sent together with the next one.
-"""
+"""A host's reports to the session's owner, which are kept for retransmission after a reconnection or a change of the owner."""
 
 from __future__ import annotations
 
@@ -18,12 +15,14 @@ from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 
 _BATCHED = (m.Loss, m.Done, m.StepSummaries, m.Updated)
-"""What a :class:`~dcnr.protocol.messages.ReportBatch` can contain."""
+"""The report types that a ``ReportBatch`` can contain."""
 
 
 def begins_with_updates(network: Network, segments: Sequence[Segment], recipe: Recipe, limits: Limits) -> bool:
-    """Whether a step has nothing to do before the previous one has its clipping factor: all that take no tensor of others have
-    trained weights, and the rows are so few bytes that PNodes read them ahead."""
+    """Whether a step can compute nothing before the previous step's clipping factor is known.
+
+    That holds if all first segments have trained weights, and the batch is small enough for PNodes to prefetch it.
+    """
     definition = network.definition
     columns = {entry.column: TensorSpec(shape=entry.shape, dtype=entry.dtype) for entry in definition.inputs}
     columns |= zip((cost.target for cost in definition.costs), network.cost_targets(), strict=True)
@@ -35,7 +34,7 @@ def begins_with_updates(network: Network, segments: Sequence[Segment], recipe: R
 
 
 class ReportingHost(Protocol):
-    """The interface of the host."""
+    """The attributes of a host that :class:`ReportSender` reads."""
 
     session: SessionId
     instance: Instance
@@ -47,23 +46,23 @@ class ReportingHost(Protocol):
 
 
 class ReportSender:
-    """See the module's docstring."""
+    """Sends and retransmits a host's reports. Those that nothing waits for are batched, because the owner's cost is per message."""
 
     def __init__(self, host: ReportingHost, base_step: int) -> None:
         self.newest_step = base_step
         self._host = host
         self._kept: list[tuple[int, m.Message]] = []
-        """With their steps."""
+        """Reports that are kept for retransmission, as (step, report)."""
         self._losses: list[m.Loss | m.Published] = []
-        """Since the newest commit, which a new owner needs."""
+        """Loss reports since the newest committed checkpoint, which a new owner needs."""
         self._batched = host.tickets.batched
         self._waiting: list[m.Message] = []
-        """Those that are sent with the next one."""
+        """Buffered reports, which are sent in a batch with the next one."""
 
     def send(self, step: int, message: m.Message, *, waits: bool = False) -> None:
-        """Send a report, and keep it for the next link. The owner's window limits the number of steps that can be lost.
+        """Sends a report, and keeps it for retransmission. The owner's window bounds the number of steps whose reports can be lost.
 
-        ``waits``: another report of this step, or :meth:`flush`, follows.
+        ``waits``: the report may be buffered, because another report of this step, or :meth:`flush`, follows.
         """
         self.newest_step = max(self.newest_step, step)
         kept_from = self.kept_from()
@@ -73,7 +72,7 @@ class ReportSender:
         if isinstance(message, m.Loss) and not self._host.serving:
             self._losses.append(message)
         elif isinstance(message, m.Published):
-            # Its objects are deleted some time.
+            # Keep it without the weights, whose objects will be deleted.
             self._losses = [loss for loss in self._losses if loss.step != message.step]
             self._losses.append(replace(message, weights=()))
         self._waiting.append(message)
@@ -81,7 +80,7 @@ class ReportSender:
             self.flush()
 
     def flush(self) -> None:
-        """Send the reports that wait."""
+        """Sends the buffered reports."""
         waiting, self._waiting = self._waiting, []
         together = [message for message in waiting if isinstance(message, _BATCHED)]
         alone = [message for message in waiting if not isinstance(message, _BATCHED)]
@@ -99,20 +98,19 @@ class ReportSender:
         )
 
     def kept_from(self) -> int:
-        """Reports of this step and later ones are all kept."""
-        # What is served comes in steps of one.
+        """Returns the first step whose reports are all still kept."""
+        # A serving host has one microbatch per step.
         microbatches = 1 if self._host.serving else self._host.recipe.microbatches
         return self.newest_step - self._host.tickets.window // microbatches - 2
 
     def repeat(self) -> None:
-        """The owner may have missed some, because its link was lost."""
+        """Retransmits all kept reports, because a lost connection may have dropped some."""
         self._waiting = []
         for _, message in self._kept:
             self._host.out.append(Send(peer=self._host.owner, message=message))
 
     def adopted(self, *, batched: bool) -> None:
-        """The owner has changed, and all reports will be repeated. So will be reads that used the previous owner's token or failed at its
-        end: their failures do not count."""
+        """Prepares for a new owner. Failed reads of data and states are not reported again, because they are retried with its token."""
         self._batched = batched
         self._kept = [
             (step, message)
@@ -121,10 +119,10 @@ class ReportSender:
         ]
 
     def repeat_losses(self) -> None:
-        """A new owner needs all since the newest commit."""
+        """Retransmits all losses since the newest committed checkpoint, for a new owner."""
         for loss in self._losses:
             self._host.out.append(Send(peer=self._host.owner, message=loss))
 
     def committed(self, step: int) -> None:
-        """The manifest of the commit has all losses up to this step."""
+        """Drops the losses up to ``step``, which the manifest of the committed checkpoint now holds."""
         self._losses = [loss for loss in self._losses if loss.step > step]

@@ -1,4 +1,4 @@
-"""The snapshots of one host: copies states after an update, writes them to the home, uploads and reports them."""
+"""Checkpoints and peer snapshots on a host: copies states after an optimizer step, writes them to the home, uploads and reports them."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ class _PlannedSnapshot:
     token: str
     waiting: set[VNodeId]
     holder: m.Neighbour | None
-    """The PNode that also keeps the snapshot; ``None`` = it is uploaded to the store."""
+    """The replica holder of a peer snapshot; ``None`` = it is a checkpoint, which is uploaded to the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _SnapshotObject:
-    """A snapshot that is being uploaded."""
+    """One VNode's state object that is being uploaded."""
 
     vnode: VNodeId
     step: int
@@ -38,40 +38,38 @@ class _SnapshotObject:
 
 
 class SnapshotWriter:
-    """See the module's docstring. At most one for the store and one for another PNode is planned.
+    """Writes and uploads the snapshots of one host. At most one checkpoint and one peer snapshot are planned at a time.
 
-    States are copied a few at a time (``Limits.copies_bytes``), the next ones when those have been written. If an update would
-    change a state that is not copied yet, it is copied first. A copy takes memory only if its state changes before it is written.
-    There is at most one copy of the states: while that of an older step is being written, the next copy waits, and with it the
-    update.
+    States are copied a few at a time (``Limits.copies_bytes``), the next ones when those are written. A state that an optimizer step would
+    change is copied first. Copies are copy-on-write, and at most one set of them exists: while an older step's is being written, the next
+    copy waits, and with it the optimizer step.
     """
 
     def __init__(self, host: Assignment, receipts: Receipts) -> None:
         base_step = host.tickets.base_step
         self.stored: dict[int, dict[VNodeId, m.Stored]] = {}
-        """Messages by step that are repeated until they are answered."""
+        """``Stored`` reports by step and VNode, which are repeated until the owner answers them."""
         self._host = host
         self._receipts = receipts
         self._plans: dict[int, _PlannedSnapshot] = {}
         self._copying: dict[int, int] = {}
-        """VNodes, by step, whose copy is being made or written."""
+        """Number of VNodes, by step, whose copy is being made or written."""
         self._deferred: dict[int, list[VNodeId]] = {}
-        """Copies that wait until those before them are written."""
+        """VNodes, by step, whose copies wait until the earlier ones are written."""
         self._keeps: dict[int, tuple[VNodeId, int]] = {}
         self._uploads: dict[int, _SnapshotObject] = {}
         self._waiting_updates: list[Callable[[None], None]] = []
         self._kept = {base_step: {ref.sha256 for ref in host.tickets.states if ref.sha256}}
-        """By step. The objects from which the states here were loaded are kept until a newer state is complete."""
+        """Hashes of the state objects to keep in the home, by step. Those that were loaded stay until a newer snapshot is complete."""
         self._committed = base_step
         self._peer_snapshot_step = base_step
         self._settled: float = base_step if receipts.wanted else inf
-        """States since this step are kept, because auditors may begin with them."""
+        """First step whose states must be kept, because an auditor may start from them."""
         self._unsent: list[_SnapshotObject] = []
-        """They wait for their turn or, after a change of the owner, until the new one requests the step."""
+        """Objects whose upload waits for its turn or, after a change of the owner, until the new one requests the step."""
 
     def inherit(self, before: SnapshotWriter) -> None:
-        """Objects of the base from an earlier placement here, which other hosts may still read. They are kept as long as the
-        base."""
+        """Takes over the objects of the base step from an earlier placement on this PNode, which other hosts may still read."""
         self._kept[self._committed] |= before._kept.get(self._committed, set())
         for step, states in before._kept.items():
             if before._settled <= step < self._committed:
@@ -81,8 +79,10 @@ class SnapshotWriter:
     # --- commands -------------------------------------------------------------------------------------------
 
     def plan(self, message: m.SnapshotAt, *, base: bool = False) -> str:
-        """Plan a snapshot after a step that is not yet open. Returns the reason of a refusal, or ''. ``base``: it may also be the step
-        from which the host starts, if nothing has been loaded yet."""
+        """Plans a snapshot after a step that is not yet open. Returns the reason of a refusal, or ''.
+
+        ``base``: the step may also be the one from which the host starts, if nothing has been loaded yet.
+        """
         states, step = self._host.states, message.step
         holder = message.guard[0] if message.guard else None
         known = self._plans.get(step)
@@ -116,7 +116,7 @@ class SnapshotWriter:
         return ""
 
     def committed(self, step: int) -> None:
-        """The snapshot of the step has been committed."""
+        """Drops the plans and objects that the committed checkpoint of ``step`` makes obsolete."""
         for old in [s for s in self._plans if s <= step]:
             self._forget(old)
         self.stored = {s: v for s, v in self.stored.items() if s > step}
@@ -124,20 +124,19 @@ class SnapshotWriter:
         self._discard()
 
     def marked(self, step: int) -> None:
-        """The mark of the step is complete."""
+        """Drops the plan and objects that the complete peer snapshot of ``step`` makes obsolete."""
         self._forget(step)
         self.stored.pop(step, None)
         self._peer_snapshot_step = max(self._peer_snapshot_step, step)
         self._discard()
 
     def settled(self, step: int) -> None:
-        """The owner knows whether the steps up to this one will be audited, and has ended those audits."""
+        """Releases the objects that were kept for audits of the steps up to ``step``, which are finished or will not happen."""
         self._settled = max(self._settled, step)
         self._discard()
 
     def _discard(self) -> None:
-        """Delete unused snapshots. Keep the newest commit or base, the newest complete mark, everything in progress, and what auditors
-        may need."""
+        """Deletes all snapshots but the newest checkpoint or base, the newest peer snapshot, unfinished ones, and what auditors need."""
         newest = min(max(self._committed, self._peer_snapshot_step), self._settled)
         before = self.objects()
         self._kept = {
@@ -148,11 +147,11 @@ class SnapshotWriter:
         self._delete_since(before)
 
     def objects(self) -> set[Sha256]:
-        """Those that are kept."""
+        """Returns the hashes of all state objects that must stay in the home."""
         return {sha for shas in self._kept.values() for sha in shas}
 
     def _delete_since(self, before: Collection[Sha256]) -> None:
-        """Delete what is not kept any more. ``before``: what was kept."""
+        """Deletes the objects that are no longer kept. ``before`` are the hashes that were kept until now."""
         # An object that is being written has no name yet and could be deleted: leave this to the next call.
         if not self._keeps:
             self._host.out.append(Discard(session=self._host.session, keep=tuple(sorted(self.objects()))))
@@ -164,7 +163,7 @@ class SnapshotWriter:
         self._discard()  # It is not needed any more, and the disk may be full.
 
     def _forget(self, step: int) -> None:
-        """Cancel a planned snapshot and its uploads, and let updates continue that waited for it."""
+        """Cancels a planned snapshot and its uploads, and resumes the optimizer steps that waited for it."""
         self._plans.pop(step, None)
         self._host.out.extend(
             StopUpload(id=id) for id, state_object in self._uploads.items() if state_object.step == step
@@ -174,8 +173,7 @@ class SnapshotWriter:
         self._continue_updates()
 
     def adopted(self) -> None:
-        """The owner has changed: uploads wait for a token of the new one. Snapshots for other PNodes are dropped, because the
-        new owner does not know them."""
+        """Suspends checkpoint uploads until the new owner sends a token, and drops peer snapshots, of which it does not know."""
         for plan in list(self._plans.values()):
             if plan.holder is not None:
                 self.abandoned(plan.step)
@@ -187,7 +185,7 @@ class SnapshotWriter:
         self._uploads = {}
 
     def newest_step(self) -> int:
-        """The step of a planned or stored snapshot without an answer; 0 = there is none."""
+        """Returns the newest step with a planned or stored snapshot that the owner has not answered; 0 = there is none."""
         return max((0, *self.stored, *self._plans))
 
     def repeat_stored(self) -> None:
@@ -198,7 +196,7 @@ class SnapshotWriter:
     # --- changes of states ----------------------------------------------------------------------------------
 
     def loaded(self, vnode: VNodeId) -> None:
-        """Copy a state as soon as it has been loaded, if it never changes, or if it is that of the planned step already."""
+        """Copies a newly loaded state into the planned snapshots, if it is frozen or already at the planned step."""
         state = self._host.states[vnode]
         if not state.here:
             return
@@ -207,12 +205,12 @@ class SnapshotWriter:
                 self._copy(plan.step, [vnode])
 
     def updated(self, step: int, vnodes: list[VNodeId]) -> None:
-        """Called when ``vnodes`` have reached version ``step`` with finite weights."""
+        """Starts the planned snapshot of ``vnodes``, which have reached version ``step`` with finite weights."""
         if vnodes and step in self._plans:
             self._copy(step, vnodes)
 
     async def wait_for_copies(self, vnodes: Collection[VNodeId]) -> None:
-        """Let an update wait until it may change these states."""
+        """Waits until an optimizer step may change these states."""
         while self.hold_back(vnodes):
             await Asked(self._waiting_updates.append)
 
@@ -222,10 +220,9 @@ class SnapshotWriter:
             resume(None)
 
     def hold_back(self, vnodes: Iterable[VNodeId]) -> bool:
-        """Whether an update must wait, because the copy of a state waits for that of an older step.
+        """Whether an optimizer step must wait, because the copy of one of these states waits for that of an older step.
 
-        A copy that waits for others of its own step is queued at once. The worker makes it before the update, which belongs
-        to a later step.
+        A copy that waits only for others of its own step is queued at once, and so runs before the later step's optimizer step.
         """
         changing = set(vnodes)
         for step, waiting in list(self._deferred.items()):
@@ -251,7 +248,7 @@ class SnapshotWriter:
         self._defer(step, [*self._deferred.get(step, ()), *vnodes[now:]])
 
     def _defer(self, step: int, vnodes: list[VNodeId]) -> None:
-        """These copies of a step wait, and no others."""
+        """Sets the VNodes of a step whose copies are deferred."""
         if vnodes:
             self._deferred[step] = vnodes
         else:
@@ -272,7 +269,7 @@ class SnapshotWriter:
             host.out.append(Keep(id=keep, session=host.session, handle=copy))
 
     def _written(self, step: int) -> None:
-        """Called when a copy has been released."""
+        """Accounts for a copy that has been released, and starts the deferred copies when none is left."""
         self._copying[step] -= 1
         if self._copying[step] == 0:
             del self._copying[step]
@@ -291,7 +288,7 @@ class SnapshotWriter:
         self._in_home(*self._keeps.pop(id), sha256, size_bytes)
 
     def _in_home(self, vnode: VNodeId, step: int, sha256: Sha256, size_bytes: int) -> None:
-        """The copy of a state is written."""
+        """Records that a state object is written to the home, and queues its upload."""
         self._kept.setdefault(step, set()).add(sha256)
         self._written(step)
         if step not in self._plans:
@@ -300,7 +297,7 @@ class SnapshotWriter:
         self._upload_next()
 
     def _uploads_most(self) -> float:
-        """Of one snapshot at a time. A store that does not answer must not hold up that for another PNode."""
+        """Returns the limit of concurrent uploads. It is per snapshot, so that an unresponsive store cannot block a peer snapshot."""
         return inf
 
     def _upload_next(self) -> None:

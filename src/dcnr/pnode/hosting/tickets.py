@@ -1,4 +1,4 @@
-"""What this PNode hosts: accepts and refuses tickets, new owners and withdrawals, and gives up hosts."""
+"""The life cycle of this PNode's hosts: tickets, adoption by a new owner, withdrawal, and the replicas of peer snapshots."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from dcnr.session.record import Record
 
 
 class Hosts(dict[SessionId, Host]):
-    """The host of each session. Effects are appended to ``out``."""
+    """This PNode's hosts, by session. It creates and drops them, and accounts for their memory. Effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -54,15 +54,14 @@ class Hosts(dict[SessionId, Host]):
         flows: Flows,
         processes: ModelProcessManager,
     ) -> None:
-        """``flows``: of the PNode, which lists those of its hosts."""
         super().__init__()
         self._processes = processes
         self._flows = flows
         self.now = Instant(0.0)
         self.retired: list[Host] = []
-        """Dropped ones whose tasks have not returned."""
+        """Dropped hosts whose compute tasks have not returned."""
         self.expiry: dict[SessionId, Instant] = {}
-        """When an unused temporary host is dropped, or what is kept for auditors of a session that has left."""
+        """Expiry time, by session, of an unused temporary host, or of the files that are kept for audits of a session that has left."""
         self._peer = peer
         self._incarnation = incarnation
         self._capabilities = capabilities
@@ -76,15 +75,15 @@ class Hosts(dict[SessionId, Host]):
         self._authority = authority
         self._networks: dict[tuple[NetworkId, tuple[str, ...], Pairs], Network] = {}
         self._replicas_held: dict[SessionId, Epoch] = {}
-        """Sessions of which this PNode keeps states for others, and the owner that requested it."""
+        """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
         """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
         self.serving_bytes = 0
-        """Memory of models for which this PNode answers questions."""
+        """Memory that inference replicas have reserved on this PNode."""
         self.contributors: ContributorSessions | None = None
 
     def commanded(self, peer: PeerId, session: SessionId, epoch: Epoch, instance: int | None = None) -> Host | None:
-        """The accepted host that a command is for. Answers a command of an older epoch with ``StaleEpoch``."""
+        """Returns the accepted host that a command is for, if any. Answers a command of an older epoch with ``StaleEpoch``."""
         if self._fence.refuses(peer, session, epoch):
             return None
         host = self.get(session)
@@ -93,7 +92,7 @@ class Hosts(dict[SessionId, Host]):
         return host if instance is None or host.instance == instance else None
 
     def skip(self, gap_s: float) -> None:
-        """This process was paused, so that time does not count."""
+        """Discounts a period in which this whole process was suspended."""
         self.expiry = {session: Instant(at + gap_s) for session, at in self.expiry.items()}
 
     def free_bytes(self) -> int:
@@ -101,10 +100,10 @@ class Hosts(dict[SessionId, Host]):
         contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
         return self._capabilities.memory_bytes - self.serving_bytes - contributing - hosted
 
-    # --- the process of a session that others contribute to --------------------------------------------------
+    # --- the worker process of a data-parallel session ------------------------------------------------------
 
     def process_changed(self, process: ModelProcess) -> None:
-        """The host has changed it itself."""
+        """Ignores new weights in the worker process, because the updater has made them itself."""
 
     def process_lost(self, process: ModelProcess, reason: str) -> None:
         if (host := self.get(process.session)) is not None:
@@ -113,7 +112,7 @@ class Hosts(dict[SessionId, Host]):
     # --- tickets --------------------------------------------------------------------------------------------
 
     async def take(self, peer: PeerId, tickets: m.Tickets) -> None:
-        """Host what a ticket says when the fence is written and the predecessor's task has returned, or refuse it with a reason."""
+        """Accepts a ticket when the fence is written and the previous host's tasks have returned, or refuses it with a reason."""
         if self._fence.refuses(peer, tickets.session, tickets.epoch):
             return
         old = self.get(tickets.session)
@@ -196,8 +195,8 @@ class Hosts(dict[SessionId, Host]):
         return host
 
     def _network(self, tickets: m.Tickets, record: Record) -> Network:
-        """The analysed network of a ticket. Those that are hosted are kept."""
-        # Outputs exist in the network for serving; without outputs, losses are computed as in training.
+        """Returns the analyzed model of a ticket. Models are cached while they are hosted."""
+        # Requested outputs need the inference form of the model; without outputs, losses are computed as in training.
         outputs = tickets.serving and tickets.results
         rewrites = tuple(name for name in record.rewrites if name in SERVING or not outputs)
         form = tickets.network, rewrites, record.recipe.columns
@@ -212,8 +211,8 @@ class Hosts(dict[SessionId, Host]):
         return network
 
     def _make_room(self, host: Host) -> int:
-        """Give up audits and contributions if necessary. Returns the number of missing bytes, not positive if there is room."""
-        # It is accepted only when its predecessors have released their memory.
+        """Evicts audits and contributions if the host needs their memory. Returns the number of bytes that are still missing."""
+        # The host is accepted only when its predecessors have released their memory.
         before = sum(h.reserved_bytes for h in self.retired if h.session == host.session)
         contributing = 0 if self.contributors is None else self.contributors.reserved_bytes()
         host.fit(self.free_bytes() + before + contributing)
@@ -251,7 +250,7 @@ class Hosts(dict[SessionId, Host]):
     # --- a new owner ----------------------------------------------------------------------------------------
 
     async def adopt(self, peer: PeerId, message: m.Adopt) -> None:
-        """Accept a new owner. From here on only its commands count."""
+        """Fences out the previous owner of a session, and reports the state of its host to the new one."""
         session, epoch = message.session, message.epoch
         if self._fence.refuses(peer, session, epoch):
             return
@@ -276,7 +275,8 @@ class Hosts(dict[SessionId, Host]):
             host.adopt(message)
 
     def void(self, orchestrators: Collection[str]) -> None:
-        """The community has no other orchestrators than these. What a removed one has fenced is free again."""
+        """Lifts the fences and drops the hosts of orchestrators that were removed from the charter. ``orchestrators`` are the remaining
+        keys."""
         for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
             self._replicas_held.pop(session, None)
             if (host := self.get(session)) is not None:
@@ -313,7 +313,7 @@ class Hosts(dict[SessionId, Host]):
         return max(self._replicas_held.get(session, 0), 0 if fence is None else max(fence.epoch, fence.instance))
 
     def purge(self, session: SessionId) -> None:
-        """Delete all files of a session that is not hosted here, and accept no more of them. Its fence stays."""
+        """Deletes all files of a session that is not hosted here, and accepts no more of them. Its fence stays."""
         self._replicas_held.pop(session, None)
         self._out += [
             Admit(session=session, token=""),
@@ -323,18 +323,18 @@ class Hosts(dict[SessionId, Host]):
         ]
 
     def end_if_replaced(self, ticket: m.Contribute) -> None:
-        """An updater may have been replaced while it was away. Then it is asked to contribute like any other PNode."""
+        """Drops an updater that was replaced while it was away, and that is now asked to contribute like any other PNode."""
         host = self.get(ticket.session)
         if host is not None and host.replaced_by(ticket):
             self.drop(host)
 
     def used(self, host: Host) -> None:
-        """Drop unused serving instances and audits. An instance between two others only receives frames, so frames count as use."""
+        """Postpones the expiry of a temporary host. Frames count as use, because a middle stage receives nothing else."""
         if host.temporary:
             self.expiry[host.session] = Instant(self.now + host.tickets.time_to_live_s)
 
     def expire(self) -> None:
-        """Drop what was not used for too long."""
+        """Drops the temporary hosts and the audit files that have expired."""
         for session in [session for session, at in self.expiry.items() if at <= self.now]:
             del self.expiry[session]
             if session in self:
@@ -354,7 +354,7 @@ class Hosts(dict[SessionId, Host]):
         self.release_retired()
 
     def release_retired(self) -> None:
-        """Release what dropped hosts hold, as soon as they have no running task."""
+        """Releases the memory of the dropped hosts that have no running task."""
         busy = self._worker.busy()
         done = [host for host in self.retired if host not in busy]
         self.retired = [host for host in self.retired if host in busy]
@@ -363,10 +363,10 @@ class Hosts(dict[SessionId, Host]):
         if done:
             self._accept_ready()
 
-    # --- states of other PNodes -----------------------------------------------------------------------------
+    # --- replicas of peer snapshots -------------------------------------------------------------------------
 
     def guard(self, peer: PeerId, message: m.Guard) -> None:
-        """Keep states of other PNodes for the current owner of the session; ignore an older one."""
+        """Becomes a replica holder of the session's peer snapshots, unless the request comes from an older owner."""
         session, epoch = message.session, message.epoch
         if (
             peer not in self._links.orchestrators()
@@ -379,7 +379,7 @@ class Hosts(dict[SessionId, Host]):
             self._out.append(Admit(session=session, token=message.token))
 
     def marked(self, peer: PeerId, message: m.Marked) -> None:
-        """A mark is complete: keep only its states, for others and of the own host."""
+        """Handles a complete peer snapshot: deletes the older replicas and the host's own older states."""
         session, epoch = message.session, message.epoch
         if peer not in self._links.orchestrators() or self._fence.refuses(peer, session, epoch):
             return

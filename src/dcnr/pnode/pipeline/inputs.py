@@ -1,5 +1,4 @@
-"""Fetches what a host computes with: the rows of the microbatches that the owner opens, and in an audit the tensors that the audited PNode
-had received."""
+"""Fetches a pipeline stage's inputs: the examples of each opened microbatch and, in an audit, the tensors that the audited PNode received."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from dcnr.protocol.messages import Direction
 
 
 def answer_to(message: m.OpenMicrobatch, reason: str) -> m.TaskAnswer:
-    """``reason``: why the microbatch is not opened; '' = it is."""
+    """Builds the reply to an ``OpenMicrobatch``. ``reason`` says why it is refused; '' = it is accepted."""
     return m.TaskAnswer(
         session=message.session,
         instance=message.instance,
@@ -28,7 +27,7 @@ def answer_to(message: m.OpenMicrobatch, reason: str) -> m.TaskAnswer:
 
 
 class InputFetcher:
-    """See the module's docstring. ``load`` makes sure that the states are being loaded."""
+    """Validates opened microbatches and fetches their inputs for the stage. ``load`` makes sure that the states are being loaded."""
 
     def __init__(self, host: Assignment, scheduler: StageScheduler, load: Callable[[], None]) -> None:
         self._host = host
@@ -38,12 +37,12 @@ class InputFetcher:
         self._rows: dict[int, tuple[int, int]] = {}
         self._unread: set[tuple[int, int]] = set()
         self._fed: dict[int, m.Feed] = {}
-        """Tensors of an audited PNode that are being read."""
+        """``Feed`` requests, by transfer id, whose tensors are being fetched from an audited PNode."""
         self.last_opened = (0, 0)
         """The last opened (step, microbatch). A new owner continues after the last one of all hosts."""
 
     def open(self, message: m.OpenMicrobatch) -> None:
-        """Open a microbatch at a source or cost and fetch its rows. Repeated messages are answered again."""
+        """Opens a microbatch at a stage with model inputs or a loss, and fetches its examples. Repeated messages are answered again."""
         host, key = self._host, (message.step, message.microbatch)
         reason = "" if key in self._open else self._cannot_open(message)
         if reason or not message.accepted_silently:
@@ -90,7 +89,7 @@ class InputFetcher:
         return "" if given else "it has no rows"
 
     def feed(self, message: m.Feed) -> None:
-        """Read what the audited PNode has received for a microbatch. The message is not repeated."""
+        """Fetches the tensors that the audited PNode received for a microbatch. The message is not repeated."""
         host = self._host
         wrong = [t.edge for t in message.tensors if not self._ends_here(t.edge, t.direction)]
         if wrong or not host.auditing:
@@ -135,6 +134,6 @@ class InputFetcher:
         host.fail(host.segments[min(host.segments)].vnodes[0], *key, "data", reason)
 
     def adopted(self) -> None:
-        """The owner has changed, and will open again what has no rows yet."""
+        """Forgets the microbatches that have no examples yet, because the new owner will open them again."""
         self._open -= {*self._rows.values(), *self._unread}
         self._rows, self._unread = {}, set()

@@ -1,5 +1,4 @@
-"""Updates the VNodes of one host: when all segments here that use them have had all microbatches of the step, and the owner has sent
-the clipping factor."""
+"""The optimizer step of a pipeline stage, with global gradient clipping."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from dcnr.protocol import messages as m
 
 
 class OptimizerStep:
-    """See the module's docstring. ``updated`` is called after each update."""
+    """Runs a VNode's optimizer step when its gradients are accumulated and the clipping factor has arrived, then calls ``updated``."""
 
     def __init__(
         self,
@@ -33,14 +32,16 @@ class OptimizerStep:
         self._anomalies = anomalies
         self._updated = updated
         self._finished: dict[int, set[int]] = {}
-        """By step: segments that have had all microbatches."""
+        """Segments that have finished all microbatches, by step."""
         self._summarised: dict[int, set[VNodeId]] = {}
         self.scales: dict[int, float] = {}
-        """(step, clipping factor) since the newest commit."""
+        """Clipping factors by step, since the newest committed checkpoint."""
 
     def segment_finished(self, step: int, segment: Segment) -> None:
-        """A segment has had its last microbatch. Summarise or update VNodes that no other segment here still uses. Uses without a
-        gradient must also have read the old version."""
+        """Starts the gradient norms or the optimizer step of the VNodes for which ``segment`` was the last one to finish the step.
+
+        Segments without a backward pass count too, because they must have read the old weights.
+        """
         host, finished = self._host, self._finished.setdefault(step, set())
         finished.add(segment.index)
         ready = [
@@ -58,7 +59,7 @@ class OptimizerStep:
             host.flows.start(self._update(step, ready, 1.0))
 
     async def _summarise(self, step: int, vnodes: list[VNodeId]) -> None:
-        """Tell the owner the norms of the gradients, from which it computes the clipping factor."""
+        """Reports the gradient norms to the owner, which computes the global clipping factor from them."""
         host = self._host
         result: tasks.Summarized = await host.compute(
             CONTROL,
@@ -77,7 +78,7 @@ class OptimizerStep:
             self._update_summarised(step)
 
     def close(self, message: m.StepClose) -> None:
-        """The clipping factor has arrived: update all summarised VNodes. A repetition has no effect."""
+        """Takes the clipping factor, and runs the optimizer step of all VNodes whose norms were reported. Idempotent."""
         self.scales.setdefault(message.step, message.grad_scale)
         self._update_summarised(message.step)
 
@@ -124,5 +125,5 @@ class OptimizerStep:
         self._updated()
 
     def committed(self, step: int) -> None:
-        """The manifest of the commit has the factors up to this step."""
+        """Drops the clipping factors up to ``step``, which the manifest of the committed checkpoint now holds."""
         self.scales = {s: scale for s, scale in self.scales.items() if s > step}

@@ -1,7 +1,6 @@
-"""The tensors that a host sends to others. Each is repeated on every new link until it is answered.
+"""Reliable delivery of activations and gradients to other pipeline stages.
 
-In a session whose parts are computed twice, the PNode at the other end has a *twin*, which gets the same tensors. A host that is a
-twin itself holds its tensors back until it takes the other one's place.
+With ``--redundancy 2`` each receiver has a *twin*, which gets the same tensors. A twin holds its own tensors back until failover.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ FrameKey = tuple[int, Direction, int, int]
 
 @dataclass(slots=True, kw_only=True)
 class _UnackedFrame:
-    """A frame without an answer."""
+    """A tensor frame that its receiver has not acknowledged."""
 
     peer: PeerId
     frame: m.TensorFrame
@@ -31,20 +30,20 @@ class _UnackedFrame:
 
 
 class Outbox:
-    """See the module's docstring."""
+    """Sends a host's tensor frames, and retransmits each on every new connection until it is acknowledged."""
 
     def __init__(self, host: Assignment) -> None:
         self._host = host
         self._microbatches = host.recipe.microbatches
         self._pending: dict[tuple[PeerId, FrameKey], _UnackedFrame] = {}
         self._targets: Counter[Handle] = Counter()
-        """Number of peers that have not answered about a tensor."""
+        """Number of receivers that have not acknowledged each tensor."""
         self._twins = {twin.peer: twin.twin for twin in host.tickets.twins}
         self._moved: dict[PeerId, PeerId] = {}
         """Lost hosts, and the twins that have taken their places."""
         self._held_back = host.tickets.held_back
         self._newest = 0
-        """Number of the newest microbatch, counted from the first step."""
+        """Index of the newest microbatch that a twin has held back, counted across steps."""
 
     def send(
         self, peer: PeerId, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef
@@ -59,7 +58,7 @@ class Outbox:
             self._forget_old(step * self._microbatches + microbatch)
 
     def successor(self, peer: PeerId) -> PeerId:
-        """The PNode that has the part that ``peer`` had at first."""
+        """Returns the PNode that now hosts the stage of ``peer``: ``peer`` itself, or the twin that replaced it."""
         while peer in self._moved:
             peer = self._moved[peer]
         return peer
@@ -86,7 +85,7 @@ class Outbox:
             self._send(pending)
 
     def _forget_old(self, number: int) -> None:
-        """A microbatch is only opened when those before the window are done everywhere, so nobody will need their tensors."""
+        """Drops held-back frames that have left the window. Those microbatches are done everywhere, so nobody will need them."""
         self._newest = max(self._newest, number)
         oldest = self._newest - self._host.tickets.window
         for key in [key for key, p in self._pending.items() if self._number(p.frame) <= oldest]:
@@ -96,7 +95,7 @@ class Outbox:
         return frame.step * self._microbatches + frame.microbatch
 
     def replaced(self, lost: PeerId, by: PeerId) -> None:
-        """See :class:`~dcnr.protocol.messages.Replaced`."""
+        """Handles the loss of a host or twin. ``by`` is the twin that takes over and sends its held-back frames; '' = ``lost`` was a twin."""
         if by:
             self._moved[lost] = by
         self._twins = {peer: twin for peer, twin in self._twins.items() if lost not in (peer, twin)}
@@ -112,13 +111,13 @@ class Outbox:
         self._host.out.append(Send(peer=pending.peer, message=pending.frame))
 
     def link_up(self, peer: PeerId) -> None:
-        """Repeat frames that an older link may have lost."""
+        """Retransmits the frames that an earlier connection to ``peer`` may have lost."""
         for pending in self._pending.values():
             if pending.peer == peer and not self._held_back:
                 self._send(pending)
 
     def waits_for(self) -> set[PeerId]:
-        """Peers that have not answered."""
+        """Returns the peers that owe an acknowledgment."""
         return set() if self._held_back else {pending.peer for pending in self._pending.values()}
 
     def answered(self, now: Instant, peer: PeerId, ack: m.FrameAck) -> None:
@@ -152,7 +151,7 @@ class Outbox:
         self._host.fail(edge.source, ack.step, ack.microbatch, cause, reason)
 
     def send_again(self, now: Instant) -> Instant | None:
-        """Repeat frames that found no ticket. Returns when to come back."""
+        """Retransmits the frames whose backoff after ``NO_TICKET`` has ended. Returns the time of the next retry."""
         soonest: Instant | None = None
         for pending in self._pending.values():
             if pending.again_at is not None and pending.again_at <= now:
@@ -162,7 +161,7 @@ class Outbox:
         return soonest
 
     def clear(self) -> list[Handle]:
-        """Forget everything. The caller releases the handles."""
+        """Drops all frames. Returns their handles, which the caller releases."""
         handles = list(self._targets)
         self._pending, self._targets = {}, Counter()
         return handles

@@ -1,5 +1,8 @@
-"""The microbatches of one host: each segment runs forward when its inputs are complete and its weights are right, then backward. What it
-gives goes to the next segment, here or on another PNode."""
+"""The schedule of a pipeline stage: when each segment runs forward and backward, and where its results go.
+
+The schedule is dynamic and 1F1B-like: a pass is queued when its inputs are complete, backward passes run before forward passes
+(:mod:`dcnr.pnode.jobs`), and the ticket's window bounds the number of microbatches in flight.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from dcnr.protocol.messages import Direction, FrameStatus
 
 @dataclass(slots=True, kw_only=True)
 class SegmentPass:
-    """One microbatch at one segment."""
+    """State of one microbatch's forward and backward pass through one segment."""
 
     inputs: dict[int, TensorRef] = field(default_factory=dict)
     grads: dict[int, TensorRef] = field(default_factory=dict)
@@ -35,10 +38,10 @@ class SegmentPass:
     closed: bool = False
     forward_s: float = 0.0
     squares: tuple[m.MetricValue, ...] = ()
-    """Sums of squares for the network's activation metrics, which are sent with the microbatch's ``Done``."""
+    """Sums of squares for the model's activation metrics, which are sent with the microbatch's ``Done``."""
 
     def take_saved(self) -> Handle:
-        """For the task that runs backward, which takes over the reference."""
+        """Hands the autograd graph, with its reference, over to the backward task."""
         saved, self.saved = self.saved, None
         assert saved is not None
         return saved
@@ -46,7 +49,7 @@ class SegmentPass:
 
 @dataclass(slots=True, kw_only=True)
 class InFlightMicrobatch:
-    """One microbatch at this host: its parts, and the rows that sources and costs share."""
+    """A microbatch in flight on this stage: its pass through each segment, and the examples that inputs and losses share."""
 
     parts: dict[int, SegmentPass]
     opened: m.OpenMicrobatch | None = None
@@ -54,7 +57,7 @@ class InFlightMicrobatch:
 
 
 class StageScheduler:
-    """See the module's docstring."""
+    """Runs the forward and backward passes of one pipeline stage, and routes their results to the next segment, local or remote."""
 
     def __init__(
         self,
@@ -75,7 +78,7 @@ class StageScheduler:
         self._comparisons = comparisons
         self._microbatches: dict[tuple[int, int], InFlightMicrobatch] = {}
         self._forwards: dict[tuple[int, int], int] = {}
-        """(step, segment without backward) to the microbatches it has done."""
+        """Number of finished microbatches by (step, segment), for segments without a backward pass."""
         self._next_backward: dict[int, tuple[int, int]] = {}
         self._seen: dict[FrameKey, str | None] = {}
         self._begins_with_updates = host.tickets.batched and begins_with_updates(
@@ -83,7 +86,7 @@ class StageScheduler:
         )
 
     def too_many(self, step: int, microbatch: int) -> str:
-        """Why this microbatch cannot be opened in addition to those that are open, or ''."""
+        """Returns why this microbatch would exceed the window of microbatches in flight; '' = it would not."""
         window = self._host.tickets.window
         if (step, microbatch) in self._microbatches or len(self._microbatches) < window:
             return ""
@@ -103,7 +106,7 @@ class StageScheduler:
         self._microbatch(message.step, message.microbatch).opened = message
 
     def rows_arrived(self, step: int, microbatch: int, tensors: tuple[TensorRef, ...]) -> None:
-        """The rows of an opened microbatch are here."""
+        """Takes the fetched examples of an opened microbatch, and queues the passes that waited for them."""
         work = self._microbatches[step, microbatch]
         assert work.opened is not None
         names = tuple(t.column for t in work.opened.inline) if work.opened.inline else work.opened.rows[0].columns
@@ -114,7 +117,7 @@ class StageScheduler:
         self._run(step, microbatch)
 
     def status(self, frame: m.TensorFrame) -> tuple[FrameStatus, str]:
-        """The answer to a frame, decided by its header. ``ACCEPTED`` = it is needed and fits into memory."""
+        """Decides the acknowledgment of a frame from its header. ``ACCEPTED`` = it is needed and fits into memory."""
         host, forward = self._host, frame.direction is Direction.FORWARD
         segment = (host.enters if forward else host.leaves).get(frame.edge)
         if segment is None or segment.index not in host.segments:
@@ -148,7 +151,7 @@ class StageScheduler:
         return (frame.edge, frame.direction, frame.step, frame.microbatch)
 
     def _forgotten_before(self) -> int:
-        """Frames of earlier steps have all been consumed."""
+        """Returns the step before which all frames have been consumed, and are no longer tracked."""
         return self._host.reports.newest_step - self._host.tickets.window - 1
 
     def sender(self, frame: m.TensorFrame) -> PeerId:
@@ -162,7 +165,7 @@ class StageScheduler:
         return known is not None and frame.tensor.digest is not None and known != frame.tensor.digest
 
     def arrived(self, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef) -> None:
-        """A tensor of another PNode is here. Takes over the reference to it."""
+        """Takes an activation or gradient from another PNode, and the reference to it."""
         self._receipts.received((edge, direction), step, microbatch, tensor)
         self._evidence.entered(step, tensor)
         self._deliver(edge, direction, step, microbatch, tensor)
@@ -191,12 +194,12 @@ class StageScheduler:
     # --- what runs ------------------------------------------------------------------------------------------
 
     def run_possible(self) -> None:
-        """States have changed, so tasks of any microbatch may have become possible."""
+        """Queues the passes of all microbatches that a loaded or updated state has unblocked."""
         for key in sorted(self._microbatches):
             self._run(*key)
 
     def _run(self, step: int, microbatch: int) -> None:
-        """Queue the tasks of a microbatch that have become possible."""
+        """Queues those passes of a microbatch whose inputs and weights are ready."""
         work = self._microbatches.get((step, microbatch))
         if work is None:
             return
@@ -216,7 +219,7 @@ class StageScheduler:
         return all(s.handle is not None and (not s.updates or s.version == version) for s in states)
 
     def _can_run_backward(self, step: int, microbatch: int, segment: Segment, part: SegmentPass) -> bool:
-        """Microbatches go back in their order, so that gradients are summed in it."""
+        """Whether a backward pass is ready. They run in microbatch order, so that gradient accumulation is deterministic."""
         if (
             not segment.backward
             or part.backward_queued
@@ -326,7 +329,7 @@ class StageScheduler:
                 grads=grads,
                 step=step,
                 microbatch=microbatch,
-                # With what the next backward leaves, as many as there is memory for.
+                # Together with the next backward pass, defer as many weight gradients as the window has memory for.
                 apart_most=host.tickets.window - 1,
                 measured=tuple(part.grads[edge] for edge, _ in watched),
             ),
@@ -346,7 +349,7 @@ class StageScheduler:
         self._run(*following)
 
     def _close(self, step: int, microbatch: int, segment: Segment, part: SegmentPass, backward_s: float) -> None:
-        """The segment's last task for the microbatch is done."""
+        """Reports that a segment has finished a microbatch, and frees the microbatch after its last segment."""
         host = self._host
         part.closed = True
         self._receipts.closed(step)
@@ -374,12 +377,11 @@ class StageScheduler:
             self._seen = {key: digest for key, digest in self._seen.items() if key[2] >= old}
 
     def _opens_late(self, step: int, segment: Segment) -> bool:
-        """Whether the owner may hear with the last report of a step that its microbatches are done. It then opens those of the next
-        one, which have to wait for the clipping factor."""
+        """Whether ``Done`` may be batched with the step's last report: the microbatches that it admits must wait for clipping anyway."""
         return bool(segment.gradient_vnodes) and self._begins_with_updates and (step + 1, 0) in self._microbatches
 
     def clear(self) -> list[Handle]:
-        """Forget all microbatches. The caller releases the handles."""
+        """Drops all microbatches. Returns their handles, which the caller releases."""
         handles: list[Handle] = []
         for work in self._microbatches.values():
             handles += [t.handle for t in (work.columns or {}).values()]
