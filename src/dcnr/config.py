@@ -104,9 +104,9 @@ class Limits:
     calls_per_s: float = 1_000.0
     """Calls that one member of a community may make."""
     calls_burst: float = 5_000.0
-    strangers_per_s: float = 10.0
+    non_member_calls_per_s: float = 10.0
     """The same for all machines at one address that are no members. They can only ask to join, which may add objects to the store."""
-    strangers_burst: float = 200.0
+    non_member_calls_burst: float = 200.0
     """A class room that joins at once."""
     link_queue: int = 20_000
     """Largest number of frames that wait on a link. Longer queues mean that the peer does not read: the link is closed."""
@@ -238,7 +238,7 @@ class Limits:
     http_requests: int = 256
     """Open requests of a gateway. Each needs some 100 KB, and PNodes compute only a few answers at once."""
     http_visitor_requests: int = 128
-    """Open requests without an API key, which are counted apart from ``http_requests``: ``page_viewers`` dashboards and their files."""
+    """Open requests without an API key, which are counted apart from ``http_requests``: ``dashboard_viewers`` dashboards and their files."""
     http_headers_s: float = 10.0
     """Deadline for the headers of a request, from the start of the connection or the end of the previous response."""
     http_idle_connections: int = 512
@@ -258,17 +258,17 @@ class Limits:
     http_silence_s: float = 5.0
     """After this time without a token, a gateway sends a comment, because programs and proxies close silent connections after a minute or
     less."""
-    page_viewers: int = 64
+    dashboard_viewers: int = 64
     """Open pages of a gateway, with a key and without one each. So they leave most of ``http_requests`` to questions."""
-    page_interval_s: float = 1.0
+    dashboard_interval_s: float = 1.0
     """Time between two updates of a page. It is longer if the orchestrator needs more than a tenth of it for its answers."""
-    page_events: int = 400
+    dashboard_events: int = 400
     """Events on a page, of which at most half are details."""
-    page_same_event_s: float = 5.0
+    dashboard_same_event_s: float = 5.0
     """Equal events of two orchestrators within this time are shown as one: a PNode registers at all of them at about the same time."""
-    page_points: int = 240
+    dashboard_points: int = 240
     """Points of a loss curve: one for every three pixels. A longer one has the means of neighbours."""
-    page_sessions: int = 8
+    dashboard_sessions: int = 8
     """Of the sessions that have ended, a page has the newest ones: more curves cannot be told apart."""
     http_leave_s: float = 3.0
     """After SIGTERM, a gateway finishes open answers for this long. `dcnr up` kills its processes after 5 s."""
@@ -313,12 +313,12 @@ class Limits:
     """What a peer may cost another one, in messages and records. Usual are two; a record takes 0.1 ms to check."""
     gossip_burst: float = 400.0
     """What it may cost at a time, as after a long silence. A peer that costs more loses its link."""
-    line_queue_s: float = 0.4
+    connection_queue_s: float = 0.4
     """What may queue on a line beyond a round trip: enough that it never runs empty while an answer is on its way, and
     little for a heartbeat to wait."""
     round_trip_interval_s: float = 10.0
     """How often each end of a link measures a round trip: that takes a frame of 10 bytes."""
-    line_window_least_bytes: int = 32 << 10
+    connection_window_least_bytes: int = 32 << 10
     """What may be on its way at first, and always: half a second at 1 Mbit/s."""
     begun_kept_s: float = 20.0
     """How long a partly received tensor or upload is kept after its connection broke: its sender reconnects within
@@ -331,19 +331,19 @@ class Limits:
     uplink_pause_s: float = 2.0
     """If no bytes of objects have arrived at any PNode for this long, those in transfer do not count any more, and the speed is measured
     anew. The smallest piece takes 0.7 s at 100 kbit/s."""
-    line_waited_s: float = 0.02
+    connection_waited_s: float = 0.02
     """A chunk whose answer takes this much longer than a round trip, and half a round trip at least, has waited on the line. Processes
     delay answers by milliseconds."""
-    line_waited_chunks: int = 8
+    connection_waited_chunks: int = 8
     """A line is saturated when so many more chunks have waited on it than not. A single pause of a process delays one answer."""
-    line_change_factor: float = 1.5
+    connection_change_factor: float = 1.5
     """Placement ignores smaller changes of a measured speed, so that noise moves no session."""
     near_round_trip_s: float = 0.003
     """A PNode with a shorter round trip to the orchestrator is in its local network. Home lines have 5 ms and more."""
     upload_least_bytes_per_s: float = 12_500.0
     """An upload or a download may take the time of its bytes at this speed beyond ``transfer_timeout_s``: 100 kbit/s, a poor
     mobile line."""
-    line_window_most_bytes: int = 64 << 20
+    connection_window_most_bytes: int = 64 << 20
     """Most that may be on its way: 1 Gbit/s over half a second. The transport lets less wait in memory."""
     object_chunk_bytes: int = 256 << 10
     """Payload of one chunk of an object. An orchestrator holds several chunks for every transfer (measured with eight transfers:
@@ -401,7 +401,7 @@ class Limits:
     processor where both need it."""
     upload_window_bytes: int = 1 << 20
     """Bytes that an upload may be ahead of the orchestrator that writes it. gRPC's own estimate grows to many MB."""
-    whole_number: int = 2**63 - 1
+    integer_most: int = 2**63 - 1
     """Largest whole number in a message, of either sign. The protocol uses 64 bits."""
     threads: int = 1024
     """Largest number of threads of a PNode: more than machines have cores, and few enough to be started."""
@@ -424,7 +424,7 @@ class Limits:
     """Most of the free space that this folder may use: the store, which is often on the same disk, needs the rest."""
     rows_ahead_bytes: int = 64 << 10
     """A PNode reads so many bytes of rows at a time, those of the next microbatches included: text for dozens of them, and less than
-    ``line_queue_s`` on a line of 2 Mbit/s."""
+    ``connection_queue_s`` on a line of 2 Mbit/s."""
     direct_timeout_s: float = 5.0
     """A PNode that reads rows of a table itself waits this long for them, before it asks the data service."""
     tables_at_once: int = 3
@@ -481,11 +481,11 @@ class Limits:
     """Number of microbatches whose rows a contributor reads before it can begin them."""
     published_kept: int = 8
     """Number of steps for which PNodes keep the changes of the weights. A contributor that is further behind gets complete weights."""
-    slice_values: int = 1 << 20
+    shard_values: int = 1 << 20
     """Number of values in a slice of a sum or of weights, unless that makes too many slices: about a second on a home line."""
     direct_senders_most: int = 3
     """Number of contributors that send their sums straight to the updaters. With more, adders are faster."""
-    adder_group: int = 32
+    reducer_fan_in: int = 32
     """Number of sums of which one adder gets a slice. With as many slices, everybody receives about as much as it sends."""
     sent_at_once: int = 2
     """Number of slices of sums that a PNode sends at a time, and of states that an updater does. Transfers share a line equally, so more of
@@ -500,7 +500,7 @@ class Limits:
     exchange_least_bytes_per_s: float = 125_000.0
     """For a transfer, it also gets the time of its bytes at this speed: 1 Mbit/s."""
     hand_out_s_per_pnode: float = 0.0005
-    """Time between two decisions about microbatches, for each contributor of a session that has more than ``adder_group``. Each decision
+    """Time between two decisions about microbatches, for each contributor of a session that has more than ``reducer_fan_in``. Each decision
     looks at all of them."""
     group_members: int = 15
     """Largest number of members of a group, beside its leader. All activations and slices pass through the leader."""
@@ -517,17 +517,17 @@ class Limits:
     acquire_every: int = 1000
     """The owner renews ``Acquire`` at the first placement after this many entries, so that epochs stay recent. Reading a log stays
     fast because every ``Acquire`` and placement contains the complete state."""
-    mark_least_s: float = 1.0
+    peer_snapshot_least_s: float = 1.0
     """Shortest time between two marks. Replaying a second of steps costs less than noticing a loss."""
-    mark_cost_s: float = 0.02
+    peer_snapshot_cost_s: float = 0.02
     """Smallest assumed cost of a mark, because its copies and writes take time that is not measured."""
-    mark_cost_factor: float = 20.0
+    peer_snapshot_cost_factor: float = 20.0
     """Longest time between two marks, as a multiple of the cost of one. Links and disks are thus busy with marks for a twentieth
     of the time, and for more only if PNodes are lost every few minutes."""
-    mark_urgent_factor: float = 4.0
+    peer_snapshot_urgent_factor: float = 4.0
     """The same, if hosts receive so much that they could not keep it for auditors until then: links and disks are busy with marks for at
     most a fifth of the time."""
-    shelf_uploads: int = 128
+    snapshot_store_uploads: int = 128
     """Number of concurrent uploads to a PNode, each with an open file and up to ``upload_window_bytes`` of memory. A home line receives
     faster than many others send, and ``interrupted_most`` of the uploads may wait for their senders."""
     draws_kept: int = 10_000
@@ -562,18 +562,18 @@ class Limits:
     at most."""
     retaining_bytes: int = 256 << 20
     """Most of them that wait in memory for the disk. More are dropped, and those steps cannot be audited."""
-    mark_patience_s: float = 300.0
+    peer_snapshot_patience_s: float = 300.0
     """A mark that is not complete by then, and after the time of its bytes at ``upload_least_bytes_per_s``, is given up. Its
     uploads may take as long (``transfer_timeout_s``)."""
     move_patience_s: float = 15.0
     """Longest time for which a session stops for a move."""
-    guard_distrust_s: float = 300.0
+    replica_holder_distrust_s: float = 300.0
     """A PNode that failed to keep a state (full disk, unreachable) is not asked again for this long."""
     checkpoint_retry_most_s: float = 60.0
     """Storing the last state of a session is repeated until it succeeds, after pauses that double up to this value. When somebody
     has cleared a full disk, the session thus ends within a minute."""
-    mark_retry_s: float = 10.0
-    """Pause after a failed mark (full disk, lost PNode), or ``mark_cost_factor`` times the duration of the failed attempt, if that
+    peer_snapshot_retry_s: float = 10.0
+    """Pause after a failed mark (full disk, lost PNode), or ``peer_snapshot_cost_factor`` times the duration of the failed attempt, if that
     is longer."""
     loss_prior_s: float = 600.0
     """Assumed time between losses before the first one is observed. Volunteers' machines come and go."""

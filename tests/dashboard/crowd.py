@@ -38,7 +38,7 @@ class Crowd:
     """Has the methods of a client that the page needs. One session runs on all PNodes."""
 
     def __init__(self, pnodes=3, vnodes=6, name="tiny", **limits):
-        self.limits = replace(Limits(), page_interval_s=0.02, **limits)
+        self.limits = replace(Limits(), dashboard_interval_s=0.02, **limits)
         self.definition = mlp(4, [4] * (vnodes // 2 - 1), 2).definition()
         self.order = analyse(self.definition).order
         self.names = [f"machine-{number}" for number in range(pnodes)]

@@ -177,7 +177,7 @@ async def test_nothing_is_asked_or_kept_when_nobody_looks(monkeypatch):
 
 
 async def test_without_a_key_there_are_only_totals_and_nothing_can_be_changed():
-    crowd, key = Crowd(page_viewers=1), {"Authorization": "Bearer key"}
+    crowd, key = Crowd(dashboard_viewers=1), {"Authorization": "Bearer key"}
     async with served(crowd, Access(keys=("key",))) as address, aiohttp.ClientSession(address) as client:
         for path in (f"/api/v1/sessions/{SESSION}/model", "/api/v1/datasets", "/api/v1/datasets/d/samples"):
             assert await status(client.get(path)) == 401

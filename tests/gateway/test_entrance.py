@@ -271,7 +271,7 @@ async def read(connection):
 
 
 async def test_visitors_that_come_together_keep_their_limit_and_take_no_slot_of_members():
-    limits = {"page_viewers": 4, "http_visitor_requests": 8, "http_requests": 2}
+    limits = {"dashboard_viewers": 4, "http_visitor_requests": 8, "http_requests": 2}
     async with served(Model(), KEYED, Watched(), **limits) as address, aiohttp.ClientSession(address) as session:
         with ExitStack() as stack:
             visitors = [stack.enter_context(connect(address)) for _ in range(30)]

@@ -138,7 +138,7 @@ def test_a_window_that_shrinks_below_what_nobody_answers_leaves_no_line_waiting(
     line.arrived(Instant(0.001), 8192)
     assert line.window_bytes > 1 << 20
     assert not line.sent(Instant(1.0), 200_000)
-    line.window_bytes = LIMITS.line_window_least_bytes
+    line.window_bytes = LIMITS.connection_window_least_bytes
     assert line.has_room()
     assert line.sent(Instant(1.0), line.piece_bytes)
     assert not line.has_room()
@@ -148,7 +148,7 @@ def test_a_peer_cannot_acknowledge_more_than_was_sent() -> None:
     line = Line(LIMITS, Instant(0.0), answers=True)
     line.sent(Instant(0.0), 10_000)
     line.arrived(Instant(0.1), 1 << 60)
-    assert line.window_bytes <= 10 * 10_000 * (0.1 + LIMITS.line_queue_s) + LIMITS.line_window_least_bytes
+    assert line.window_bytes <= 10 * 10_000 * (0.1 + LIMITS.connection_queue_s) + LIMITS.connection_window_least_bytes
 
 
 # --- liveness --------------------------------------------------------------------------------------------
@@ -232,7 +232,7 @@ def download(pieces: Pieces, bytes_per_s: float, size: int, begin_s: float = 0.0
 def test_a_piece_of_a_download_takes_little_time_and_a_fast_line_has_few(megabits: float) -> None:
     speed = megabits * 125_000
     _, took = download(Pieces(LIMITS, Instant(0.0)), speed, 100 << 20)
-    assert max(took) <= max(LIMITS.download_piece_bytes / speed, LIMITS.line_queue_s / 4)
+    assert max(took) <= max(LIMITS.download_piece_bytes / speed, LIMITS.connection_queue_s / 4)
     if megabits >= 100:
         assert len(took) < 600
 

@@ -163,7 +163,7 @@ def test_sums_arrive_whoever_is_lost_when(seed: int) -> None:
     network = Network(3 + seed % 9, seed)
     network.hidden = {peer for peer in list(network.homes)[2:] if network.random.random() < 0.3}
     network.fails = lambda source, target: network.random.random() < 0.05
-    step = Step(network, 3, replace(LIMITS, adder_group=2 + seed % 3))
+    step = Step(network, 3, replace(LIMITS, reducer_fan_in=2 + seed % 3))
 
     def trouble():
         if len(network.homes) > 1 and network.random.random() < 0.05:

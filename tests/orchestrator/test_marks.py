@@ -19,7 +19,7 @@ from dcnr.session.log import Entry, manifest_key
 from dcnr.session.recipe import Recipe
 from tests.scenarios.stage import Stage
 
-OFTEN = Limits(mark_least_s=0.02, mark_cost_factor=0.0, mark_retry_s=1.0)
+OFTEN = Limits(peer_snapshot_least_s=0.02, peer_snapshot_cost_factor=0.0, peer_snapshot_retry_s=1.0)
 """A mark every step or two."""
 ENDLESS = 1000
 
@@ -214,7 +214,7 @@ def test_a_move_begins_from_the_newest_state_though_a_commit_came_while_it_was_w
 
 def test_a_mark_that_is_older_than_a_commit_is_no_base_though_the_commit_is_damaged() -> None:
     """Its keepers have deleted it when they heard of the commit."""
-    stage = a_stage(checkpoint_every=10, limits=Limits(mark_least_s=1e6))
+    stage = a_stage(checkpoint_every=10, limits=Limits(peer_snapshot_least_s=1e6))
     stage.run_till(lambda: stage.checkers.session is not None, "a session")
     stage.run_until("orchestrator tells: step_done step=2")
     owner = owner_at(stage)
@@ -281,7 +281,12 @@ def test_a_mark_that_fails_is_forgotten_and_training_goes_on() -> None:
 
 def test_after_a_mark_that_was_too_slow_the_links_are_left_alone() -> None:
     """For twenty times as long as it took: a line that is too slow must not be busy with marks all the time."""
-    limits = Limits(mark_least_s=0.02, mark_patience_s=0.4, mark_retry_s=0.1, guard_distrust_s=0.2)
+    limits = Limits(
+        peer_snapshot_least_s=0.02,
+        peer_snapshot_patience_s=0.4,
+        peer_snapshot_retry_s=0.1,
+        replica_holder_distrust_s=0.2,
+    )
     stage = a_stage(ENDLESS, limits=limits)
     marked(stage, 3)
     stage.world._keep_us = (2_000_000, 2_000_000)
@@ -296,7 +301,12 @@ def test_after_a_mark_that_was_too_slow_the_links_are_left_alone() -> None:
 
 def test_a_mark_may_take_the_time_of_its_bytes() -> None:
     """All states go to one guard or another, at the lowest speed of an upload."""
-    limits = Limits(mark_least_s=0.02, mark_patience_s=0.4, mark_retry_s=0.1, guard_distrust_s=0.2)
+    limits = Limits(
+        peer_snapshot_least_s=0.02,
+        peer_snapshot_patience_s=0.4,
+        peer_snapshot_retry_s=0.1,
+        replica_holder_distrust_s=0.2,
+    )
     stage = a_stage(ENDLESS, limits=replace(limits, upload_least_bytes_per_s=1.0))
     step = marked(stage, 3).step
     stage.world._keep_us = (2_000_000, 2_000_000)

@@ -30,7 +30,7 @@ from tests.orchestrator.test_marks import (
 )
 from tests.scenarios.stage import Stage
 
-RARELY = Limits(mark_least_s=1e6)
+RARELY = Limits(peer_snapshot_least_s=1e6)
 """Marks that nothing but a move asks for."""
 
 

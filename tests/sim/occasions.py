@@ -56,7 +56,7 @@ def _recipe(plan: Scenario, steps: int, **changes: Any) -> Any:
 
 def _limits(plan: Scenario, **changes: Any) -> Any:
     """Marks as often as possible, commits only where the recipe asks for them."""
-    marks = {"mark_least_s": 0.02, "mark_cost_factor": 0.0, "commit_least_s": NEVER_S}
+    marks = {"peer_snapshot_least_s": 0.02, "peer_snapshot_cost_factor": 0.0, "commit_least_s": NEVER_S}
     return replace(any_seed(plan).limits, **{**marks, **changes})
 
 
@@ -171,7 +171,7 @@ def owner_dies_in_a_rollback(plan: Scenario) -> Scenario:
         orchestrators=2,
         scatter=True,
         recipe=_recipe(plan, 6, checkpoint_every=1),
-        limits=_limits(plan, commit_least_s=0.1, mark_least_s=NEVER_S),
+        limits=_limits(plan, commit_least_s=0.1, peer_snapshot_least_s=NEVER_S),
     )
 
 
@@ -199,7 +199,7 @@ def owner_loses_the_store(plan: Scenario) -> Scenario:
         pnodes=2,
         orchestrators=2,
         recipe=_recipe(plan, 12, batch_size=1, microbatches=1, checkpoint_every=2),
-        limits=_limits(plan, commit_least_s=0.1, mark_least_s=NEVER_S),
+        limits=_limits(plan, commit_least_s=0.1, peer_snapshot_least_s=NEVER_S),
         compute_us=(20_000, 60_000),
         store_delay_us=(100_000, 250_000),
         breaks_us=tuple(range(10 * SECOND_US, 18 * SECOND_US, 30_000)),
@@ -279,7 +279,7 @@ def contributing(plan: Scenario, *faults: Fault, pnodes: int = 6, **changes: Any
     recipe = replace(plan.recipe, steps=4, microbatches=3, batch_size=3, checkpoint_every=0, eval_every=0)
     plan = calm(plan, *faults, pnodes=pnodes, definition=mlp(4, [4], 4).definition(), context=0, released=False)
     plan = contributed(replace(plan, recipe=replace(recipe, eval_top_k=0, columns=()), **changes))
-    limits = replace(plan.limits, slice_values=16, direct_senders_most=0, adder_group=3, summing_patience_s=NEVER_S)
+    limits = replace(plan.limits, shard_values=16, direct_senders_most=0, reducer_fan_in=3, summing_patience_s=NEVER_S)
     return replace(plan, limits=limits)
 
 

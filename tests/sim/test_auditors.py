@@ -220,9 +220,9 @@ def test_states_are_kept_earlier_if_hosts_cannot_keep_what_they_receive(
         limits = replace(
             plan.limits,
             retained_bytes=4 * 3 * STEP_BYTES,
-            mark_least_s=0.05,
-            mark_cost_factor=50.0,
-            mark_urgent_factor=urgent_factor,
+            peer_snapshot_least_s=0.05,
+            peer_snapshot_cost_factor=50.0,
+            peer_snapshot_urgent_factor=urgent_factor,
             commit_least_s=1e9,
             rebalance_every_s=1e9,
         )

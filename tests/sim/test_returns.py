@@ -57,7 +57,7 @@ def moved_to_liars(plan: Scenario) -> Scenario:
         speeds=SPEEDS,
         trusted=1,
         faults=(drained,),
-        limits=replace(plan.limits, mark_least_s=0.3, mark_cost_factor=0.0, rebalance_every_s=1e9),
+        limits=replace(plan.limits, peer_snapshot_least_s=0.3, peer_snapshot_cost_factor=0.0, rebalance_every_s=1e9),
     )
 
 

@@ -89,14 +89,14 @@ async def sending(transit: Transit, pieces: asyncio.Queue[tuple[Transit, int]]) 
 
 
 async def test_connections_take_turns_and_share_what_may_be_in_transfer() -> None:
-    limits = replace(LIMITS, line_window_most_bytes=LIMITS.line_window_least_bytes, uplink_pause_s=1e3)
+    limits = replace(LIMITS, connection_window_most_bytes=LIMITS.connection_window_least_bytes, uplink_pause_s=1e3)
     uplink, pieces = Uplink(limits), asyncio.Queue[tuple[Transit, int]]()
     transits = [Transit(limits, uplink) for _ in range(32)]
     tasks = [asyncio.create_task(sending(transit, pieces)) for transit in transits]
     served = set()
     for _ in range(40):
         transit, size = await pieces.get()
-        assert (pieces.qsize() + 1) * size <= limits.line_window_least_bytes
+        assert (pieces.qsize() + 1) * size <= limits.connection_window_least_bytes
         served.add(transit)
         transit.arrived(size)
     assert served == set(transits)
@@ -111,7 +111,7 @@ async def test_a_silent_reader_gets_one_window_and_stops_no_other_one() -> None:
 
         async def write(self, message: Any) -> None:
             self.written += len(message.data)
-            if self.written >= limits.line_window_least_bytes:
+            if self.written >= limits.connection_window_least_bytes:
                 full.set()
 
     limits, full = replace(LIMITS, uplink_pause_s=0.01), asyncio.Event()
@@ -122,4 +122,4 @@ async def test_a_silent_reader_gets_one_window_and_stops_no_other_one() -> None:
     await Transit(limits, uplink).begin(1, last=False)
     reader.ended.set()
     await serving
-    assert reader.written == limits.line_window_least_bytes
+    assert reader.written == limits.connection_window_least_bytes

@@ -334,7 +334,7 @@ async def test_uploads_on_one_connection_share_what_may_be_in_transfer() -> None
 
     uploads = [asyncio.create_task(upload()) for _ in range(4)]
     await asyncio.wait(uploads, timeout=0.01)
-    assert sent == LIMITS.line_window_least_bytes
+    assert sent == LIMITS.connection_window_least_bytes
     small = transit.piece_bytes()
     transit.arrived(sent)
     assert transit.piece_bytes() > small, "the next upload begins with what is known of the line"

@@ -48,12 +48,12 @@ def chat(
     min_p: Annotated[float | None, sampling_option("min_p")] = None,
     repetition_penalty: Annotated[float | None, sampling_option("repetition_penalty")] = None,
     max_tokens: Annotated[
-        int, typer.Option(min=1, max=LIMITS.whole_number, help="Maximum tokens per response.")
+        int, typer.Option(min=1, max=LIMITS.integer_most, help="Maximum tokens per response.")
     ] = 2048,
     seed: Annotated[
         int | None,
         typer.Option(
-            min=0, max=LIMITS.whole_number, help="The same seed gives the same responses. Default: a new one."
+            min=0, max=LIMITS.integer_most, help="The same seed gives the same responses. Default: a new one."
         ),
     ] = None,
     think: Annotated[bool, typer.Option("--think", help="Turn on thinking mode, if the model has one.")] = False,

@@ -18,7 +18,7 @@ from dcnr.config import LIMITS
 def events(
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new events until Ctrl-C.")] = False,
     after: Annotated[
-        int, typer.Option(min=0, max=LIMITS.whole_number, help="Only events after this sequence number.")
+        int, typer.Option(min=0, max=LIMITS.integer_most, help="Only events after this sequence number.")
     ] = 0,
     network: NetworkOption = None,
     json: JsonOption = False,

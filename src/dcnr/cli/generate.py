@@ -43,7 +43,7 @@ def generate(
     ],
     prompt: Annotated[str, typer.Argument(help="The text to continue.")],
     max_tokens: Annotated[
-        int, typer.Option(min=1, max=LIMITS.whole_number, help="Maximum number of tokens to generate.")
+        int, typer.Option(min=1, max=LIMITS.integer_most, help="Maximum number of tokens to generate.")
     ] = 64,
     temperature: Annotated[float, sampling_option("temperature")] = 0.8,
     top_p: Annotated[float, sampling_option("top_p")] = 1.0,

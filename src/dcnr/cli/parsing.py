@@ -28,8 +28,8 @@ def parse_size(text: str, what: str = "a size") -> int:
     if match is None:
         raise UsageError(f"{what} is a number with an optional unit K, M, G or T, found {text!r}")
     size = float(match[1]) * UNITS[match[2]]
-    if size >= LIMITS.whole_number:
-        raise UsageError(f"{what} must be less than {LIMITS.whole_number // UNITS['t']}T, found {text!r}")
+    if size >= LIMITS.integer_most:
+        raise UsageError(f"{what} must be less than {LIMITS.integer_most // UNITS['t']}T, found {text!r}")
     return int(size)
 
 

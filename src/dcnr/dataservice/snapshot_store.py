@@ -32,7 +32,7 @@ class SnapshotStore:
         self._down = down or Pacer()
         self._limits = limits
         self._tokens: dict[SessionId, tuple[str, ...]] = {}
-        self._taking = asyncio.Semaphore(limits.shelf_uploads)
+        self._taking = asyncio.Semaphore(limits.snapshot_store_uploads)
         """Limits concurrent uploads to this PNode."""
 
     def admit(self, session: SessionId, token: str) -> None:

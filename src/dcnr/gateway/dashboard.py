@@ -53,8 +53,8 @@ def routes(live: Live, first: str, limits: Limits) -> list[Route]:
 
         async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
             keyed = scope["state"]["keyed"]
-            if viewers[keyed] >= limits.page_viewers:
-                raise NoCapacity(f"{limits.page_viewers} pages are open already: try again later")
+            if viewers[keyed] >= limits.dashboard_viewers:
+                raise NoCapacity(f"{limits.dashboard_viewers} pages are open already: try again later")
             viewers[keyed] += 1
             try:
                 await super().__call__(scope, receive, send)

@@ -136,7 +136,7 @@ def _read_length(fields: Fields, limits: Limits, model: Model, prompt: Sequence[
     if fields.get(name) is None and default is None:
         length = max(1, min(limits.default_max_tokens, room))
     else:
-        length = fields.whole(name, default or 0, 0, limits.whole_number)
+        length = fields.whole(name, default or 0, 0, limits.integer_most)
     if length > room:
         raise UsageError(
             f"{TOO_LONG} {model.context} tokens. However, you requested {len(prompt) + length} tokens ({len(prompt)} in the prompt, "

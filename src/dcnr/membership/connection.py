@@ -1,7 +1,7 @@
 """Flow control and liveness of a connection to a peer, without I/O.
 
 Written bytes are queued here, in both operating systems, or in a router, and a keepalive waits behind all of them. So the bytes in flight
-are limited to what the connection carries in a round trip and ``line_queue_s`` more. Bandwidth and round trip are measured from
+are limited to what the connection carries in a round trip and ``connection_queue_s`` more. Bandwidth and round trip are measured from
 acknowledgments, as in BBR (Cardwell et al., "BBR: Congestion-Based Congestion Control", ACM Queue 2016): the bytes delivered between
 sending a chunk and its acknowledgment, divided by that time.
 """
@@ -34,7 +34,7 @@ class Line:
 
     def __init__(self, limits: Limits, now: Instant, *, answers: bool) -> None:
         self.answers = answers
-        self.window_bytes = limits.line_window_least_bytes
+        self.window_bytes = limits.connection_window_least_bytes
         """The send window: most bytes in flight."""
         self.bytes_per_s = 0.0
         """The last measured speed; 0 = not measured yet."""
@@ -151,11 +151,11 @@ class Line:
             # because acknowledgments also wait behind the peer's own data.
             self.bytes_per_s += (rate - self.bytes_per_s) / 8
         # A busy CPU delays acknowledgments too, but then the rate is far below the best one.
-        late = took_s - self.round_trip_s >= max(self._limits.line_waited_s, self.round_trip_s / 2)
+        late = took_s - self.round_trip_s >= max(self._limits.connection_waited_s, self.round_trip_s / 2)
         self._waited = max(0, self._waited + (1 if late and 3 * rate >= self.bytes_per_s else -1))
-        self.saturated |= self._waited >= self._limits.line_waited_chunks
-        window = self.bytes_per_s * (self.round_trip_s + self._limits.line_queue_s)
-        least, most = self._limits.line_window_least_bytes, self._limits.line_window_most_bytes
+        self.saturated |= self._waited >= self._limits.connection_waited_chunks
+        window = self.bytes_per_s * (self.round_trip_s + self._limits.connection_queue_s)
+        least, most = self._limits.connection_window_least_bytes, self._limits.connection_window_most_bytes
         self.window_bytes = int(min(max(window, least), most))
 
 
@@ -173,11 +173,11 @@ class Pieces:
         self._written = 0
 
     def next_bytes(self, now: Instant) -> int:
-        """Returns the size of the piece to write now, which the connection carries in an eighth of ``line_queue_s``."""
+        """Returns the size of the piece to write now, which the connection carries in an eighth of ``connection_queue_s``."""
         limits = self._limits
         took_s, ahead = now - self._since, limits.download_ahead_bytes
         if took_s > 0:
-            part = limits.line_queue_s / 8 / took_s
+            part = limits.connection_queue_s / 8 / took_s
             self._size = min(max(self._size, (self._written - ahead) * part), (self._written + ahead) * part)
         if self._written >= 2 * ahead:
             self._since, self._written = now, 0  # The speed may change.

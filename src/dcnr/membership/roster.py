@@ -241,7 +241,7 @@ class Roster(dict[PeerId, Node]):
         far = [line for line in lines if 1 <= line.bytes_per_s < 1e15 and self._leaves_machine(node, line.peer)]
         before = node.sent_bytes_per_s, node.saturated
         fastest = max((line.bytes_per_s for line in far), default=0.0)
-        if fastest > self._limits.line_change_factor * node.sent_bytes_per_s:
+        if fastest > self._limits.connection_change_factor * node.sent_bytes_per_s:
             node.sent_bytes_per_s = float(f"{fastest:.2g}")
         node.saturated |= any(line.saturated for line in far)
         if node.saturated and before != (node.sent_bytes_per_s, True):

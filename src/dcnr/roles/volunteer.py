@@ -148,7 +148,7 @@ class VolunteerDashboard:
         while not self._ended:
             self._looked.set()
             yield self._state() | await asyncio.to_thread(self._measured)
-            await asyncio.sleep(LIMITS.page_interval_s)
+            await asyncio.sleep(LIMITS.dashboard_interval_s)
 
     def _state(self) -> dict[str, Any]:
         narrator, offered = self._narrator, self._offered

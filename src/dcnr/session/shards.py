@@ -22,9 +22,9 @@ def trained_values(network: Network) -> int:
     return sum(spec.elements for info in trained for spec in info.parameters)
 
 
-def shard_count(values: int, slice_values: int) -> int:
-    """Returns the number of shards with at most ``slice_values`` values each. Large models have larger shards instead of more."""
-    return max(min(-(-values // slice_values), SHARDS_MOST), 1)
+def shard_count(values: int, shard_values: int) -> int:
+    """Returns the number of shards with at most ``shard_values`` values each. Large models have larger shards instead of more."""
+    return max(min(-(-values // shard_values), SHARDS_MOST), 1)
 
 
 def sum_bytes(values: int, bits: int, microbatches: int) -> int:

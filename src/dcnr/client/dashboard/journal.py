@@ -55,7 +55,7 @@ class Journal:
     """Collects the dashboard's recent events and incidents from event streams, without duplicates."""
 
     def __init__(self, limits: Limits) -> None:
-        most, self._limits = limits.page_events, limits
+        most, self._limits = limits.dashboard_events, limits
         self._taken: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
         """Source, sequence number and time of recent events, by content hash and time bucket, for deduplication."""
         self._numbers = count(1)
@@ -91,7 +91,7 @@ class Journal:
 
     def _is_repeated(self, record: EventRecord, source: str) -> bool:
         """Whether this event was taken before: from another stream, or as another orchestrator's report of the same thing."""
-        within_s = self._limits.page_same_event_s
+        within_s = self._limits.dashboard_same_event_s
         content, period = hash((record.kind, record.session, record.data)), int(record.unix_s // within_s)
         for near in (period - 1, period, period + 1):
             by, sequence, unix_s = self._taken.get((content, near), (source, -1, 0.0))

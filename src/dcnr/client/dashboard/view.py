@@ -38,8 +38,8 @@ class DashboardState:
         """Updates the shown sessions from the list of all sessions, which has the newest one last."""
         runs: dict[str, WatchedRun] = {}
         for age, info in enumerate(reversed(infos)):
-            if age < self._limits.page_sessions or info.state not in ENDED_STATES:
-                runs[info.session] = self.runs.get(info.session) or WatchedRun(info, self._limits.page_points)
+            if age < self._limits.dashboard_sessions or info.state not in ENDED_STATES:
+                runs[info.session] = self.runs.get(info.session) or WatchedRun(info, self._limits.dashboard_points)
                 runs[info.session].info = info
         self.runs = runs
 

@@ -105,7 +105,7 @@ class DashboardFeed:
                 except DCNRError as error:
                     self._away(str(error))
                     pause_s = 0.0
-                await asyncio.sleep(min(max(pause_s, self._limits.page_interval_s), self._limits.http_silence_s))
+                await asyncio.sleep(min(max(pause_s, self._limits.dashboard_interval_s), self._limits.http_silence_s))
                 unseen = 0 if self._viewers else unseen + 1
         finally:
             streams, self._streams = self._streams.values(), {}
@@ -118,7 +118,7 @@ class DashboardFeed:
         """Start the streams, and give them a moment to bring curves and evaluations, so that the first state is complete."""
         await self._patiently(everything=False)
         with suppress(TimeoutError):
-            async with asyncio.timeout(2 * self._limits.page_interval_s):
+            async with asyncio.timeout(2 * self._limits.dashboard_interval_s):
                 while not all(run.loaded for run in self._view.runs.values()):
                     self._heard.clear()
                     await self._heard.wait()

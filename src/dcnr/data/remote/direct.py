@@ -75,7 +75,7 @@ class DirectTransfer:
 
     def _avoid(self, dataset: str, error: BaseException) -> None:
         logger.warning("rows of dataset %s are read through the data service: %s", dataset[:12], error)
-        self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.guard_distrust_s
+        self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.replica_holder_distrust_s
 
     async def _in_time(self, ref: RowsRef) -> list[ColumnData] | None:
         """The rows, or ``None`` if they may not be read from here or do not arrive in time."""

@@ -98,7 +98,7 @@ def calm(plan: Scenario, kind: str, trusted: bool) -> Scenario:
         not_finite=False,
         faults=(),
         breaks_us=(),
-        limits=replace(plan.limits, mark_least_s=1e9),
+        limits=replace(plan.limits, peer_snapshot_least_s=1e9),
     )
 
 

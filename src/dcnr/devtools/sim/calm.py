@@ -169,7 +169,7 @@ class Calm:
             return
         marking.step = step
         calm = self._patience_us > 0 and self.troubled_until_us < marking.began_us and session not in self._no_marks
-        least_us = 1.1e6 * world.limits.mark_least_s
+        least_us = 1.1e6 * world.limits.peer_snapshot_least_s
         hosts = [p for p in world.processes if p.role == "pnode"]
         ready = len(hosts) > 1 and all(p.machine is not None and owner.peer in p.links for p in hosts)
         ready = ready and not any(self.is_leaving(p) for p in hosts)

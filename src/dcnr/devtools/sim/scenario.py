@@ -101,9 +101,9 @@ def contributed(plan: Scenario) -> Scenario:
     draw = random.Random(f"adders {plan.recipe.seed}")
     limits = replace(
         plan.limits,
-        slice_values=draw.choice((40, 100, plan.limits.slice_values)),
+        shard_values=draw.choice((40, 100, plan.limits.shard_values)),
         direct_senders_most=draw.choice((0, 1, plan.limits.direct_senders_most)),
-        adder_group=draw.choice((2, 3, plan.limits.adder_group)),
+        reducer_fan_in=draw.choice((2, 3, plan.limits.reducer_fan_in)),
     )
     second = None if plan.second is None else whole(plan.second)
     return replace(plan, recipe=whole(plan.recipe), second=second, limits=limits)
@@ -345,9 +345,9 @@ def scenario(seed: int) -> Scenario:
             serving_ttl_s=20.0,
             audit_silence_s=20.0,
             recover_wait_s=draw.choice((5.0, 30.0)),
-            mark_least_s=draw.choice((0.02, 0.1, 1.0)),
-            mark_cost_factor=draw.choice((0.0, 50.0)),
-            mark_retry_s=0.5,
+            peer_snapshot_least_s=draw.choice((0.02, 0.1, 1.0)),
+            peer_snapshot_cost_factor=draw.choice((0.0, 50.0)),
+            peer_snapshot_retry_s=0.5,
             commit_least_s=random.Random(f"commits {seed}").choice((0.5, 30.0)),
             rebalance_every_s=random.Random(f"rebalance {seed}").choice((0.5, 10.0)),
             rebalance_steps=1,

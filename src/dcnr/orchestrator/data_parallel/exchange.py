@@ -21,7 +21,7 @@ class Exchange:
     def __init__(self, owner: Owner) -> None:
         self._owner = owner
         self.values = trained_values(owner.network)
-        self.slices = shard_count(self.values, owner.effects.limits.slice_values)
+        self.slices = shard_count(self.values, owner.effects.limits.shard_values)
         effects, recipe = owner.effects, owner.recipe
         base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
         # A line may carry two sums for each open step, and slices of both changes and complete weights.

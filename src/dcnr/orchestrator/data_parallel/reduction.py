@@ -145,7 +145,7 @@ class Adding:
     def _next_place(self) -> Sequence[_Junction]:
         """If more PNodes send than were expected, for example to a new owner, they get another tree, for as many as all before."""
         if not self._places:
-            group = self._limits.adder_group
+            group = self._limits.reducer_fan_in
             senders = max(self._expected, len(self._place_of), group)
             groups = list(zip(*(_grow(root, senders, group) for root in self._roots), strict=True))
             self._places = [*groups] * group

@@ -219,7 +219,7 @@ class SharedStep:
             return
         self._look()
         self._add()
-        if count <= effects.limits.adder_group:
+        if count <= effects.limits.reducer_fan_in:
             self._decide()
         elif not self._deciding_later:
             self._deciding_later = True

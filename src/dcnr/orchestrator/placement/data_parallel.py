@@ -93,7 +93,7 @@ class Sharing:
 
     def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
         self._costs = costs_of(problem)
-        self._slices = shards.shard_count(self._costs.values, LIMITS.slice_values)
+        self._slices = shards.shard_count(self._costs.values, LIMITS.shard_values)
         here = {one.peer: one for one in problem.candidates}
         need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
         others = (
@@ -158,7 +158,7 @@ class Sharing:
         """Seconds and total bytes of the tree reduction: reducers add each shard within groups, then the groups' totals, and so on."""
         costs, microbatches = self._costs, sum(shares)
         up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_down, pnodes))
-        groups = math.ceil(len(pnodes) / LIMITS.adder_group)
+        groups = math.ceil(len(pnodes) / LIMITS.reducer_fan_in)
         adders = min(len(pnodes) / groups, self._slices)
         """Number of reducers per group."""
         # A reducer keeps its own shards.
@@ -166,7 +166,7 @@ class Sharing:
         sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
         seconds, size = max(sending_s, sum(sent) / groups / adders / down), sum(sent)
         while groups > 1:
-            total, above = costs.sum_bytes(microbatches // groups), math.ceil(groups / LIMITS.adder_group)
+            total, above = costs.sum_bytes(microbatches // groups), math.ceil(groups / LIMITS.reducer_fan_in)
             seconds += total / adders * max(1 / up, groups / above / down)
             size += total * (groups - above)
             groups = above

@@ -73,9 +73,9 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self._save_interval = SaveInterval(
             effects.now,
             prior_s=limits.loss_prior_s,
-            least_s=limits.mark_least_s,
-            cost_factor=limits.mark_cost_factor,
-            urgent_factor=limits.mark_urgent_factor,
+            least_s=limits.peer_snapshot_least_s,
+            cost_factor=limits.peer_snapshot_cost_factor,
+            urgent_factor=limits.peer_snapshot_urgent_factor,
         )
         self.replica_holders: set[PeerId] = set()
         """PNodes that were told to keep and serve states of the session, hosts included."""
@@ -327,7 +327,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         for vnode, size in self._bytes.items():
             sizes[snapshot.keepers[vnode][1].peer] += size
         limits = self._effects.limits
-        return limits.mark_patience_s + max(sizes.values(), default=0) / limits.upload_least_bytes_per_s
+        return limits.peer_snapshot_patience_s + max(sizes.values(), default=0) / limits.upload_least_bytes_per_s
 
     def _choose_holder(self, host: PeerId) -> PeerId | None:
         """Chooses a host's replica holder: the next suitable PNode in a ring, on another machine if possible. For a move it may be ``host``
@@ -372,7 +372,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         effects.emit("mark_failed", self._id, {"step": snapshot.step, "reason": reason})
         for host in hosts & snapshot.replica_holders.keys():
             self._avoid_until[snapshot.replica_holders[host].peer] = Instant(
-                effects.now + effects.limits.guard_distrust_s
+                effects.now + effects.limits.replica_holder_distrust_s
             )
         self._abandon(reason)
 
@@ -386,8 +386,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         # A snapshot that was too slow has used the links, and the next one may be just as slow.
         took_s = now - snapshot.asked_at
         self._save_interval.put_off(
-            Instant(now + max(limits.mark_retry_s, limits.mark_cost_factor * took_s)),
-            Instant(now + max(limits.mark_retry_s, limits.mark_urgent_factor * took_s)),
+            Instant(now + max(limits.peer_snapshot_retry_s, limits.peer_snapshot_cost_factor * took_s)),
+            Instant(now + max(limits.peer_snapshot_retry_s, limits.peer_snapshot_urgent_factor * took_s)),
         )
         self._owner.advance()
 
@@ -422,7 +422,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         for peer in sorted({*self.replica_holders, *self._owner.hosts()}):
             self._announce(peer, point)
         took_s = self._effects.now - snapshot.done_at
-        self._save_interval.saved(self._effects.now, max(took_s, self._effects.limits.mark_cost_s))
+        self._save_interval.saved(self._effects.now, max(took_s, self._effects.limits.peer_snapshot_cost_s))
         self._owner.place_if_needed()
 
     def _announce(self, peer: PeerId, snapshot: RestorePoint) -> None:

@@ -89,7 +89,7 @@ class Security:
         self._proofs: dict[Sha256, tuple[tuple[Signed, ...], _Metadata]] = {}
         self._callers: dict[bytes, Caller] = {}
         self._allowances = Allowances(limits.calls_per_s, limits.calls_burst)
-        self._strangers = Allowances(limits.strangers_per_s, limits.strangers_burst)
+        self._strangers = Allowances(limits.non_member_calls_per_s, limits.non_member_calls_burst)
         self._changes = 0
         """Value of ``Community.changes`` for which the cached callers were verified."""
 
