@@ -9,7 +9,7 @@ import pytest
 
 from dcnr.model import compatibility, types
 from dcnr.model.analysis import analyse
-from dcnr.model.compatibility import catalogue_digest, had, needed, offered, recorded, required
+from dcnr.model.compatibility import announced, catalogue_digest, needed, offered, recorded, required
 from dcnr.model.graph import ConfigValue
 from dcnr.model.network import Network
 from dcnr.model.node_type import Key, NodeType
@@ -17,7 +17,7 @@ from dcnr.model.types import CATALOGUE, register
 from tests.model.graphs import cost, edge, entry, network, node
 from tests.released import CATALOGUE as FIRST
 
-OLD = had(FIRST, ())
+OLD = announced(FIRST, ())
 """What such a PNode has."""
 
 
@@ -54,7 +54,7 @@ def fits(found: Network, record: tuple[str, tuple[str, ...]], pnode: frozenset[s
 
 def me() -> frozenset[str]:
     """What a PNode of this version announces."""
-    return had(catalogue_digest(), offered())
+    return announced(catalogue_digest(), offered())
 
 
 def test_the_first_releases_digest_is_what_that_release_computed() -> None:
@@ -155,7 +155,7 @@ def test_types_of_packages_are_compared_by_their_networks_alone() -> None:
     assert len({FIRST, of_one, of_both}) == 3
     for catalogue in (of_one, of_both):
         # A record of the first release, whose orchestrator had one package or both.
-        for pnode in (one, both, had(of_one, ()), had(of_both, ())):
+        for pnode in (one, both, announced(of_one, ()), announced(of_both, ())):
             assert fits(cubes, (catalogue, ()), pnode)
             assert fits(plain, (catalogue, ()), pnode)
         assert fits(plain, (catalogue, ()), OLD)
@@ -167,7 +167,7 @@ def test_types_of_packages_are_compared_by_their_networks_alone() -> None:
 def test_another_version_of_a_package_is_another_type() -> None:
     register([later("cube", package=CUBES)])
     old, record = me(), recorded((a_network("cube"),))
-    of_old = had(catalogue_digest(), ())
+    of_old = announced(catalogue_digest(), ())
     del types._types["cube"], types._by_any_name["cube"]
     register([later("cube", package="cubes 2.0")])
     found = a_network("cube")
@@ -195,6 +195,6 @@ def test_a_type_that_is_added_takes_no_name_from_a_package() -> None:
 
 
 def test_a_pnode_with_an_unknown_package_has_all_others() -> None:
-    assert fits(a_network(), (FIRST, ()), had("e" * 64, ()))
+    assert fits(a_network(), (FIRST, ()), announced("e" * 64, ()))
     assert fits(a_network(), ("e" * 64, ()), OLD)
-    assert had("", ()) == frozenset()
+    assert announced("", ()) == frozenset()

@@ -4,13 +4,13 @@ import pytest
 
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
-from dcnr.model.kv_cache_support import recomputed, serving_bytes
+from dcnr.model.kv_cache_support import serving_bytes, why_no_kv_cache
 from dcnr.model.templates import gpt, llama, mlp, published
 
 
 @pytest.mark.parametrize("template", [gpt, llama, published])
 def test_templates_are_computed_by_position(template):
-    assert recomputed(analyse(template(layers=1, dim=8, heads=2, vocab=9, context=4).definition())) == ""
+    assert why_no_kv_cache(analyse(template(layers=1, dim=8, heads=2, vocab=9, context=4).definition())) == ""
 
 
 def _model(mix):
@@ -33,11 +33,11 @@ def _model(mix):
     ],
 )
 def test_the_reason_names_the_node(mix, reason):
-    assert recomputed(_model(mix)) == reason
+    assert why_no_kv_cache(_model(mix)) == reason
 
 
 def test_models_without_tokens_are_refused():
-    assert recomputed(analyse(mlp(4, [8], 2).definition())) == (
+    assert why_no_kv_cache(analyse(mlp(4, [8], 2).definition())) == (
         "the model does not have exactly one input, a sequence of tokens"
     )
 

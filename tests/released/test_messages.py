@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dcnr.model.compatibility import had
+from dcnr.model.compatibility import announced
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.placement.problem import candidate
 from dcnr.session.log import record_key
@@ -39,7 +39,7 @@ def test_a_pnode_of_the_first_release_has_its_node_types_and_no_features() -> No
     offered = registration().capabilities
     assert (offered.catalogue, offered.node_types, offered.features) == (CATALOGUE, (), ())
     found = candidate(registration().descriptor.peer, offered, offered.memory_bytes)
-    assert {"linear 1", "cost 2", "attention 1"} < found.node_types == had(CATALOGUE, ())
+    assert {"linear 1", "cost 2", "attention 1"} < found.node_types == announced(CATALOGUE, ())
     assert found.features == frozenset()
 
 

@@ -13,7 +13,7 @@ from dcnr.inference.attention import Span
 from dcnr.inference.kv_cache import BLOCK, KVCache
 from dcnr.inference.layers import IDENTITY, Compiler
 from dcnr.inference.serving_class import find_kernels
-from dcnr.model.kv_cache_support import ATTENTION, recomputed
+from dcnr.model.kv_cache_support import ATTENTION, why_no_kv_cache
 from dcnr.model.network import Network
 
 Row = tuple[int, int, int]
@@ -38,12 +38,12 @@ class Decoder:
         precision: str = "fp16",
         slots: int = 16,
     ) -> None:
-        """``network``: the form that is served (:data:`dcnr.model.rewrite.SERVING`), which :func:`~dcnr.model.kv_cache_support.recomputed`
+        """``network``: the form that is served (:data:`dcnr.model.rewrite.SERVING`), which :func:`~dcnr.model.kv_cache_support.why_no_kv_cache`
         accepts. ``weights``: by ``<node id>.<name>``, under the keys of the file. Each is read once or twice and not kept, so a mapping
         that reads from a file saves memory. ``vnodes``: those of this part; ``None`` = all. ``precision``: of the weights, ``fp16`` or
         ``float32``; see :attr:`kernels` for what this machine can do.
         """
-        assert not recomputed(network), "the caller has checked this"
+        assert not why_no_kv_cache(network), "the caller has checked this"
         self.kernels = find_kernels(precision)
         result = network.results[0]
         needed = network.upstream([result.node_id])

@@ -10,7 +10,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
-from dcnr.model.graph import UNSAID, Definition, InputSpec, Node, Position, texts
+from dcnr.model.graph import UNSPECIFIED, Definition, InputSpec, Node, Position, texts
 from dcnr.model.node_type import (
     AXES_MOST,
     DIMENSION_MOST,
@@ -26,14 +26,14 @@ from dcnr.model.node_type import (
     from_numpy,
     taken,
 )
-from dcnr.model.slots import Feed, assign_slots, slot_numbers
+from dcnr.model.slots import SlotFeed, assign_slots, slot_numbers
 from dcnr.model.types import NAMED_MOST, OPTIMIZER_KEYS, cut, fewer, find_type, nearest, normalise_config
 
 MORE = "and more: fix these first"
 """Final message once the limit of ``network_problems`` reported problems is reached."""
 
 
-class Checks:
+class Validation:
     """One validation pass over a model definition. It collects problems; later checks skip what earlier ones found broken."""
 
     def __init__(self, definition: Definition) -> None:
@@ -48,7 +48,7 @@ class Checks:
         self.inputs: list[InputSpec] = []
         self.entering: dict[tuple[int, int], TensorSpec] = {}
         """Specs of the valid model inputs, by the (node position, slot) that they feed."""
-        self.feeds: list[list[Feed]] = [[] for _ in definition.nodes]
+        self.feeds: list[list[SlotFeed]] = [[] for _ in definition.nodes]
         """Per node, the edges and inputs that enter it."""
         self.slots: list[dict[int, int | None]] = []
         """Per node: input slot -> edge, or ``None`` for an input of the model."""
@@ -171,7 +171,7 @@ class Checks:
                 )
             if edge.target in self.position:
                 # With an unknown source too, because the slot is not what is missing.
-                feed = Feed(slot=edge.target_slot, edge=-1 if missing else index, name=text, at=edge.at)
+                feed = SlotFeed(slot=edge.target_slot, edge=-1 if missing else index, name=text, at=edge.at)
                 self.feeds[self.position[edge.target]].append(feed)
             if missing:
                 continue
@@ -195,7 +195,7 @@ class Checks:
         if not given:
             targets = {edge.target for edge in self.given.edges}
             given = [
-                InputSpec(name=node.id, node_id=node.id, column="", dtype="", shape=UNSAID, at=node.at)
+                InputSpec(name=node.id, node_id=node.id, column="", dtype="", shape=UNSPECIFIED, at=node.at)
                 for node in self.given.nodes
                 if node.id not in targets
             ]
@@ -215,7 +215,7 @@ class Checks:
                 )
                 continue
             whole = self._completed(entry, position)
-            self.feeds[position].append(Feed(slot=whole.slot_id, edge=None, name=text, at=whole.at))
+            self.feeds[position].append(SlotFeed(slot=whole.slot_id, edge=None, name=text, at=whole.at))
             self.inputs.append(whole)
             twin = first.setdefault(whole.name, whole)
             if (twin.column, twin.dtype, twin.shape) != (whole.column, whole.dtype, whole.shape):
@@ -231,8 +231,8 @@ class Checks:
         default = None if kind is None or settings is None else kind.default_input(settings)
         dtype, shape = entry.dtype, entry.shape
         if default is not None:
-            dtype, shape = dtype or default.dtype, default.shape if shape is UNSAID else shape
-        elif shape is UNSAID:
+            dtype, shape = dtype or default.dtype, default.shape if shape is UNSPECIFIED else shape
+        elif shape is UNSPECIFIED:
             if kind is not None and settings is not None:
                 found = f"found input {entry.name!r} without a shape"
                 self.problem(node, f"{found}, expected an entry in inputs with shape and dtype", entry.at)

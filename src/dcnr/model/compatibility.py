@@ -170,7 +170,7 @@ def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[s
     return frozenset(found)
 
 
-def had(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
+def announced(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
     """Returns the capabilities of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
     if not catalogue:
         return frozenset(node_types)

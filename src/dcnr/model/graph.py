@@ -14,7 +14,7 @@ from typing import Any, Final
 from dcnr.ids import NetworkId, VNodeId
 
 ConfigValue = str | int | float | bool | tuple[int, ...] | None
-UNSAID: Final[tuple[int, ...]] = (0,)
+UNSPECIFIED: Final[tuple[int, ...]] = (0,)
 """Sentinel for an input shape that was not given, compared by identity. ``()`` is the shape of a scalar."""
 TARGETS: Final = "targets"
 """Default target column of a loss."""
@@ -64,7 +64,7 @@ class InputSpec:
     """A model input, read from the dataset; ``shape`` leaves out the batch axis.
 
     Several inputs may share a name (one tensor that feeds several nodes) if column, dtype and shape agree. Before analysis, an empty
-    ``column`` or ``dtype`` and the shape :data:`UNSAID` stand for the default.
+    ``column`` or ``dtype`` and the shape :data:`UNSPECIFIED` stand for the default.
     """
 
     name: str

@@ -22,7 +22,7 @@ _BISECTIONS = 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Room:
+class Capacity:
     """Memory and compute that one machine of a group offers."""
 
     memory_bytes: int
@@ -32,7 +32,7 @@ class Room:
 
 
 def cut(
-    network: Network, rooms: Sequence[Room], need: Callable[[VNodes, int], int], *, balanced: bool = False
+    network: Network, rooms: Sequence[Capacity], need: Callable[[VNodes, int], int], *, balanced: bool = False
 ) -> list[VNodes] | None:
     """Returns each machine's VNodes, maybe none; ``None`` = the model does not fit. ``need`` maps (VNodes, threads) to bytes of memory.
 
@@ -47,7 +47,7 @@ def cut(
         return tuple(vnode for each in members[first:end] for vnode in each)
 
     @cache
-    def fits(room: Room, first: int, end: int) -> bool:
+    def fits(room: Capacity, first: int, end: int) -> bool:
         return first == end or need(vnodes(first, end), room.threads) <= room.memory_bytes
 
     def fill(time: float) -> list[VNodes] | None:

@@ -12,7 +12,7 @@ from dcnr.model.network import Network
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Memory:
+class InferenceMemory:
     """Memory that a replica needs to serve a model, in bytes."""
 
     fixed: int
@@ -29,14 +29,16 @@ def memory(
     limits: Limits,
     vnodes: Collection[VNodeId] | None = None,
     positions: int = 0,
-) -> Memory:
+) -> InferenceMemory:
     """Estimate the memory to serve ``vnodes`` (``None`` = all) of a model as rewritten for serving. ``positions``: a fixed KV cache size."""
     weights, position = serving_bytes(network, precision, vnodes)
-    longest = room(network.definition.inputs[0].shape[0])
-    least = positions + longest if positions else 2 * min(longest, room(limits.serving_positions_least))
-    return Memory(fixed=limits.serving_overhead_bytes + weights, text=position * longest, least=position * least)
+    longest = kv_capacity(network.definition.inputs[0].shape[0])
+    least = positions + longest if positions else 2 * min(longest, kv_capacity(limits.serving_positions_least))
+    return InferenceMemory(
+        fixed=limits.serving_overhead_bytes + weights, text=position * longest, least=position * least
+    )
 
 
-def room(length: int) -> int:
+def kv_capacity(length: int) -> int:
     """Returns the KV cache capacity, in tokens, for a sequence of ``length``: an eighth more, because growing a cache copies it."""
     return length * 9 // 8 + 128

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 Edges = Sequence[tuple[int, int]]
 
 
-class Pieces:
+class UnionFind:
     """Union-find with path halving; the representative of a piece is its smallest member."""
 
     def __init__(self, count: int) -> None:
@@ -68,7 +68,7 @@ def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
 
 def kernel_pieces(required: Sequence[str | None], edges: Edges) -> list[int]:
     """Returns each node's kernel group as its smallest position: the connected components of the ``required`` colocation groups."""
-    pieces = Pieces(len(required))
+    pieces = UnionFind(len(required))
     for source, target in edges:
         if required[source] is not None and required[source] == required[target]:
             pieces.join(source, target)

@@ -13,7 +13,7 @@ ATTENTION = ("attention", "attention_head")
 """Node types that have a KV cache."""
 
 
-def recomputed(network: Network) -> str:
+def why_no_kv_cache(network: Network) -> str:
     """Returns why a model, as written or rewritten for serving, cannot use a KV cache; '' = it can. It may still be unable to generate."""
     if not network.results:
         return "the model has no output"

@@ -140,7 +140,7 @@ class Network:
 
     def placement_units(self) -> tuple[tuple[int, ...], ...]:
         """Partitions the kernel groups, in ascending order, into units that one PNode must host, because of colocation or tied weights."""
-        pieces = kernel_groups.Pieces(len(self.groups))
+        pieces = kernel_groups.UnionFind(len(self.groups))
         first: dict[str, int] = {}
         for group in self.groups:
             name = required_group(self.vnodes[group.vnodes[0]].settings)

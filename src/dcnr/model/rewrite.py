@@ -35,7 +35,7 @@ _COMMON = tuple(key.name for key in COMMON_KEYS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Change:
+class _GraphEdit:
     """The result of a rewrite rule: replacements of nodes by id and of edges by index; ``None`` = delete it."""
 
     nodes: Mapping[VNodeId, Node | None]
@@ -128,7 +128,7 @@ def _stacked(network: Network, stack: VNodeId) -> tuple[VNodeId, ...]:
     return tuple(network.definition.edges[edge].source for edge in edges)
 
 
-def _attention_heads(network: Network) -> _Change:
+def _attention_heads(network: Network) -> _GraphEdit:
     named = _named(network.definition)
     nodes: dict[VNodeId, Node | None] = {}
     edges: dict[int, Edge | None] = {}
@@ -162,7 +162,7 @@ def _attention_heads(network: Network) -> _Change:
             # The first head's edge goes to the whole; the others' slots, or readings of one slot, end.
             first = replace(network.definition.edges[index], target=node.id, target_slot=0)
             edges[index] = first if number == 0 else None
-    return _Change(nodes=nodes, edges=edges)
+    return _GraphEdit(nodes=nodes, edges=edges)
 
 
 def _alike(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
@@ -205,7 +205,7 @@ def _colocation(info: VNodeInfo) -> tuple[ConfigValue, ConfigValue]:
 # --- a tied head with its loss -------------------------------------------------------------------------------
 
 
-def _tied_head(network: Network) -> _Change:
+def _tied_head(network: Network) -> _GraphEdit:
     named = _named(network.definition)
     nodes: dict[VNodeId, Node | None] = {}
     edges: dict[int, Edge | None] = {}
@@ -230,7 +230,7 @@ def _tied_head(network: Network) -> _Change:
         nodes[cost.node.id] = Node(id=cost.node.id, type="tied_lm_head_ce", config=config, at=cost.node.at)
         edges[between] = None
         edges[reading] = replace(network.definition.edges[reading], target=cost.node.id, target_slot=0)
-    return _Change(nodes=nodes, edges=edges)
+    return _GraphEdit(nodes=nodes, edges=edges)
 
 
-_RULES: Mapping[str, Callable[[Network], _Change]] = {"attention_heads": _attention_heads, "tied_head": _tied_head}
+_RULES: Mapping[str, Callable[[Network], _GraphEdit]] = {"attention_heads": _attention_heads, "tied_head": _tied_head}

@@ -11,7 +11,7 @@ from dcnr.model.node_type import NodeType
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Feed:
+class SlotFeed:
     """An edge or a model input that feeds an input slot, as it was written."""
 
     slot: int
@@ -36,11 +36,11 @@ class Slots:
     problems: tuple[tuple[str, Position | None], ...]
 
 
-def assign_slots(kind: NodeType | None, feeds: Sequence[Feed]) -> Slots:
+def assign_slots(kind: NodeType | None, feeds: Sequence[SlotFeed]) -> Slots:
     """Give every feed its slot. ``kind`` is ``None`` for an unknown type, whose number of slots is unknown too."""
     most = None if kind is None else kind.inputs
     fed: dict[int, int | None] = {}
-    misplaced: list[Feed] = []
+    misplaced: list[SlotFeed] = []
     for feed in feeds:
         if feed.slot < 0 or (most is not None and feed.slot >= most) or feed.slot in fed:
             misplaced.append(feed)
@@ -65,7 +65,7 @@ def slot_numbers(slots: int | None) -> str:
     return "0" if slots < 2 else "0 or 1" if slots == 2 else f"0 to {slots - 1}"
 
 
-def _misplaced(kind: NodeType | None, feed: Feed, free: int | None) -> str:
+def _misplaced(kind: NodeType | None, feed: SlotFeed, free: int | None) -> str:
     most = None if kind is None else kind.inputs
     if feed.slot < 0 or (most is not None and feed.slot >= most):
         return f"found {feed.key} {feed.slot} at {feed.name}, expected {slot_numbers(most)}"

@@ -15,7 +15,7 @@ from dcnr.model.network import Network
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class HostFigures:
     """Figures of VNodes on one host: one, a kernel group, or the model. Memory is not additive: a host also holds received tensors."""
 
     vnodes: tuple[VNodeId, ...]
@@ -37,11 +37,11 @@ class EdgeFigures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures:
-    total: Part
+    total: HostFigures
     tokens_per_row: int
-    vnodes: tuple[Part, ...]
+    vnodes: tuple[HostFigures, ...]
     """Figures of each VNode alone, in the file's order."""
-    groups: tuple[Part, ...]
+    groups: tuple[HostFigures, ...]
     """Figures of each kernel group, by index."""
     edges: tuple[EdgeFigures, ...]
     """Traffic of each edge, in the file's order."""
@@ -60,7 +60,7 @@ def tokens_per_row(network: Network) -> int:
 def figures(network: Network, *, rows: int, window: int, optimizer: str, momentum: float) -> Figures:
     """Compute a model's figures for ``window`` in-flight microbatches of ``rows`` examples, with the session's optimizer."""
 
-    def part(vnodes: Iterable[VNodeId]) -> Part:
+    def part(vnodes: Iterable[VNodeId]) -> HostFigures:
         members = tuple(vnodes)
         infos = [network.vnodes[vnode] for vnode in members]
 
@@ -75,7 +75,7 @@ def figures(network: Network, *, rows: int, window: int, optimizer: str, momentu
                 momentum=momentum,
             )
 
-        return Part(
+        return HostFigures(
             vnodes=members,
             parameters=sum(p.elements for info in infos for p in info.parameters),
             flops_per_row=sum(info.flops_per_row for info in infos),

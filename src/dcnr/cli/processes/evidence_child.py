@@ -22,7 +22,7 @@ from dcnr.inference.validation import check as check_question
 from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Release, Send, TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import room
+from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
 from dcnr.pnode.jobs import Ids
@@ -209,7 +209,7 @@ def drawn_again(evidence: WrongResponse, objects: Mapping[Sha256, bytes], thread
             "files": {vnode: str(Path(folder) / sha256) for vnode, sha256 in evidence.states.items()},
             "precision": evidence.precision,
             "vocabulary": answer.vocabulary,
-            "positions": 2 * room(len(ask.prompt)),
+            "positions": 2 * kv_capacity(len(ask.prompt)),
             "parts": (),
             "part": 0,
         }

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from dcnr.model.memory import Memory
     from dcnr.model.network import Network
     from dcnr.model.node_type import TensorSpec
-    from dcnr.model.statistics import Figures, Part
+    from dcnr.model.statistics import Figures, HostFigures
     from dcnr.session.recipe import Recipe
 
 
@@ -51,7 +51,7 @@ def as_json(network: Network, stats: Figures, recipe: Recipe, window: int) -> di
     }
 
 
-def _vnode(network: Network, part: Part) -> dict[str, Any]:
+def _vnode(network: Network, part: HostFigures) -> dict[str, Any]:
     (vnode,) = part.vnodes
     info = network.vnodes[vnode]
     return {
@@ -64,7 +64,7 @@ def _vnode(network: Network, part: Part) -> dict[str, Any]:
     }
 
 
-def _part(part: Part) -> dict[str, Any]:
+def _part(part: HostFigures) -> dict[str, Any]:
     return {
         "parameters": part.parameters,
         "flops_per_row": part.flops_per_row,
@@ -152,7 +152,7 @@ def _spent(memory: Memory) -> str:
     return ", ".join(f"{name} {size(count)}" for name, count in _by_holder(memory))
 
 
-def _cells(part: Part) -> tuple[str, ...]:
+def _cells(part: HostFigures) -> tuple[str, ...]:
     return (f"{part.parameters:,}", number(part.flops_per_row), size(part.training.total), size(part.serving.total))
 
 

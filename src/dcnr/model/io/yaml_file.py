@@ -21,7 +21,7 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.checks import MORE
 from dcnr.model.file_encoding import decoded, undecodable
-from dcnr.model.graph import UNSAID, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
+from dcnr.model.graph import UNSPECIFIED, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
 from dcnr.model.invisible import cleaned
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
@@ -72,7 +72,7 @@ def load_analysed(source: Path | str) -> Network:
 
 def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
     """Parse and validate YAML text. Returns the model, or ``None``, and all problems."""
-    reading = _Reading(file)
+    reading = _FileParser(file)
     definition = reading.definition(text)
     if definition is None:
         return None, reading.problems
@@ -132,7 +132,7 @@ _Tree = _Text | _List | _Map
 
 
 @dataclass(slots=True, kw_only=True)
-class _Open:
+class _OpenCollection:
     """A YAML list or mapping that is still being parsed; ``key`` is the key of a mapping's next value."""
 
     made: _List | _Map
@@ -143,7 +143,7 @@ class _Fatal(Exception):
     """Reading cannot continue; the problem has been recorded."""
 
 
-class _Reading:
+class _FileParser:
     """Parses one model file into a definition, and collects its problems."""
 
     def __init__(self, file: str) -> None:
@@ -189,7 +189,7 @@ class _Reading:
 
     def _tree(self, text: str) -> _Tree | None:
         root: _Tree | None = None
-        stack: list[_Open] = []
+        stack: list[_OpenCollection] = []
         documents = values = 0
         for event in yaml.parse(text, Loader=_LOADER):
             at = self._position(event.start_mark)
@@ -234,13 +234,13 @@ class _Reading:
             else:
                 self._place(stack[-1], made)
             if not isinstance(made, _Text):
-                stack.append(_Open(made=made))
+                stack.append(_OpenCollection(made=made))
                 if len(stack) > LIMITS.network_depth:
                     self._note(at, f"found nesting deeper than {LIMITS.network_depth}, expected less")
                     raise _Fatal
         return root
 
-    def _place(self, into: _Open, made: _Tree) -> None:
+    def _place(self, into: _OpenCollection, made: _Tree) -> None:
         if isinstance(into.made, _List):
             into.made.items.append(made)
         elif into.key is None:
@@ -350,7 +350,7 @@ class _Reading:
             column=column,
             column_given=bool(column),
             dtype=self._string(entry, "dtype", where),
-            shape=self._shape(entry.entries["shape"], f"{where}: shape") if "shape" in entry.entries else UNSAID,
+            shape=self._shape(entry.entries["shape"], f"{where}: shape") if "shape" in entry.entries else UNSPECIFIED,
             at=entry.at,
         )
         return None if vnode is None else made

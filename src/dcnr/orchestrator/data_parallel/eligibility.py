@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
-from dcnr.model.compatibility import had
+from dcnr.model.compatibility import announced
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.session.recipe import PORTABLE, RELEASES
 from dcnr.session.release import release_in
@@ -33,7 +33,7 @@ def obstacle(owner: Owner, peer: PeerId, node: Node) -> str:
 def missing_software(owner: Owner, node: Node) -> str:
     """What the installation of a PNode lacks for any part in a session; '' = nothing."""
     offered = node.capabilities
-    types = had(offered.catalogue, offered.node_types)
+    types = announced(offered.catalogue, offered.node_types)
     if types and not owner.placing.node_types <= types:
         return "it does not know all node types of the model: upgrade DCNR, or install the package that has them"
     missing = set(owner.recipe.needs(own_optimizers(owner.network))) - set(offered.features)

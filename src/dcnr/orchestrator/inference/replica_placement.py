@@ -8,7 +8,7 @@ from typing import Final
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
-from dcnr.model.compatibility import had
+from dcnr.model.compatibility import announced
 from dcnr.model.memory import mb
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
@@ -89,7 +89,7 @@ def unfit(need: Need, effects: Effects, node: Node, *, certified: bool = True) -
         return "not trusted at the moment, because its results differ from those of others"
     if ANSWERS not in node.capabilities.features:
         return "too old to answer questions, upgrade it"
-    types = had(node.capabilities.catalogue, node.capabilities.node_types)
+    types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:
         return "without the node types of this model, install the version or package that has them"
     if not trusts(effects, node) and (certified or not node.operator_known):

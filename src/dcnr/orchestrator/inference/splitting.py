@@ -10,7 +10,7 @@ from typing import Final
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.inference_memory import room
+from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
@@ -38,12 +38,12 @@ class Line:
 
     def cached(self, parts: int, limits: Limits) -> int:
         """Number of positions that each part caches: a long text for every group of answers. There are as many groups as parts."""
-        return parts * room(min(self.context, limits.serving_positions_least))
+        return parts * kv_capacity(min(self.context, limits.serving_positions_least))
 
     def size(self, first: int, last: int, cached: int) -> int:
         """Memory of a part, without what every process needs. It is that of :func:`dcnr.model.inference_memory.memory`."""
         position = self.position[last] - self.position[first]
-        return self.weights[last] - self.weights[first] + position * (cached + room(self.context))
+        return self.weights[last] - self.weights[first] + position * (cached + kv_capacity(self.context))
 
 
 def line_of(network: Network, precision: str) -> Line:

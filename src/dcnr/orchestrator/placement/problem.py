@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
-from dcnr.model.compatibility import had
-from dcnr.model.group_partition import Room, VNodes, cut
+from dcnr.model.compatibility import announced
+from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes, memory
 from dcnr.model.network import Network
 from dcnr.protocol.messages import Capabilities
@@ -49,7 +49,7 @@ class Candidate:
         """Whether the whole model (``whole_bytes``) fits on the PNode, alone or with its group. ``need`` gives the bytes of some VNodes."""
         if not self.memory_bytes < whole_bytes <= self.group_bytes:
             return whole_bytes <= self.memory_bytes
-        rooms = [Room(memory_bytes=each) for each in (self.memory_bytes, *self.member_bytes)]
+        rooms = [Capacity(memory_bytes=each) for each in (self.memory_bytes, *self.member_bytes)]
         return cut(network, rooms, lambda vnodes, threads: need(vnodes)) is not None
 
 
@@ -63,7 +63,7 @@ def candidate(
         gflops=offered.gflops,
         memory_bytes=memory_bytes,
         link_bytes_per_s=min(upload_bytes_per_s or LINK_BYTES_PER_S, LINK_BYTES_PER_S),
-        node_types=had(offered.catalogue, offered.node_types),
+        node_types=announced(offered.catalogue, offered.node_types),
         features=frozenset(offered.features),
         trusted=trusted,
         contributing_class=offered.contributing_class,

@@ -30,7 +30,7 @@ from dcnr.ids import DatasetId, LogIndex, NetworkId, PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.compatibility import recorded
 from dcnr.model.graph import canonical_json, from_canonical_json
-from dcnr.model.kv_cache_support import recomputed
+from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -255,7 +255,7 @@ class Clients:
             owner = await self._sessions.find_new(target, partial(self._trained, missing=NotFound))
             if not owner.state.commits:  # Clients would wait for what is only unavailable.
                 raise NotFound(f"session {owner.id[:12]} has no checkpoint yet")
-        if reason := recomputed(owner.served):
+        if reason := why_no_kv_cache(owner.served):
             raise NotInThisVersion(f"model {owner.record.network_name!r} cannot answer questions: {reason}")
         await owner.commits.load()
         found = [

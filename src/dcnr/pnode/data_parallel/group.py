@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from dcnr.machine import Member
-from dcnr.model.group_partition import Room, VNodes, cut
+from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.memory import contributor_bytes, mb, memory
 from dcnr.model.network import Network
 from dcnr.pnode.data_parallel.tasks import Share
@@ -34,7 +34,7 @@ class MachineGroup:
 
     def __init__(self, capabilities: Capabilities) -> None:
         self.members: tuple[Member, ...] = ()
-        self._own = Room(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
+        self._own = Capacity(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
 
     def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
         """Partitions a model, with a window that keeps all threads busy or is as large as fits. ``None`` = no group, or it does not fit.
@@ -43,7 +43,7 @@ class MachineGroup:
         """
         if not self.members:
             return None
-        lent = (Room(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
+        lent = (Capacity(memory_bytes=m.memory_bytes, threads=m.threads, gflops=m.gflops) for m in self.members)
         rooms = [replace(self._own, memory_bytes=free_bytes), *lent]
         need = partial(_needed_bytes, network, recipe, updates)
         # Each boundary between machines delays a microbatch, so allow one more in flight for each.

@@ -12,7 +12,7 @@ from dcnr.machine import HUNG, Effect, Emit, Instant, Permit, Serve, Served, Sto
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import memory
-from dcnr.model.kv_cache_support import recomputed
+from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.memory import mb
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.pnode.data_parallel.worker_process import Restarted
@@ -138,7 +138,7 @@ class Servings:
         limits = self._limits
         try:
             network = rewritten(analyse(from_canonical_json(message.definition)), SERVING)
-            reason = recomputed(network)
+            reason = why_no_kv_cache(network)
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
             if message.parts and part is None:
