@@ -12,7 +12,7 @@ from dcnr.config import LIMITS
 from dcnr.flow import Flows
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.orchestrator.audit import auditors
-from dcnr.orchestrator.audit.auditors import Auditors, Wanted
+from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.trust.draws import Draw
 from dcnr.trust.verdict import AuditorOutcome
@@ -50,12 +50,12 @@ class Office:
         self.auditors = Auditors(self.effects, draws, None)
         self.found: list[PeerId | None] = []
 
-    def find(self, not_these: Sequence[str] = ("audited",), session: str = "s", **named: Any) -> None:
-        wanted = Wanted(
+    def find(self, excluded: Sequence[str] = ("audited",), session: str = "s", **named: Any) -> None:
+        wanted = AuditorQuery(
             session=SessionId(session),
             numeric_class="one",
             draw=Draw(interval=Sha256("interval"), secret="", next=""),
-            not_these=[PeerId(peer) for peer in not_these],
+            excluded=[PeerId(peer) for peer in excluded],
             **{"trusted": False, **named},
         )
         self.auditors.find(wanted, PATIENCE_S).ask(self.found.append)
@@ -157,9 +157,9 @@ def test_a_disagreement_waits_for_somebody_who_can_decide(monkeypatch: pytest.Mo
 )
 def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, decides: bool) -> None:
     """Two slow auditors count as a refusal, and strangers may be slow together."""
-    found: list[Wanted] = []
+    found: list[AuditorQuery] = []
 
-    async def ask(audit: Any, wanted: Wanted, *others: Any) -> bool:
+    async def ask(audit: Any, wanted: AuditorQuery, *others: Any) -> bool:
         found.append(wanted)
         return False
 

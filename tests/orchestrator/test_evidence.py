@@ -12,7 +12,7 @@ from dcnr.machine import Effect, Instant, StoreChecked, StoreCopy
 from dcnr.membership.identity import peer_of, sign
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
-from dcnr.orchestrator.audit.evidence import Accusation, Archive
+from dcnr.orchestrator.audit.evidence import Accusation, EvidenceArchive
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.frames import Direction
 from dcnr.runtime.keys import PrivateKey
@@ -51,7 +51,7 @@ class Office:
             community=community(),
             signer=ORCHESTRATOR,
         )
-        self.archive = Archive(self.effects)
+        self.archive = EvidenceArchive(self.effects)
         self.store = CopyingShelf(self.effects, objects)
 
     def keep(self, step: int, size_bytes: int = 10) -> Sha256:

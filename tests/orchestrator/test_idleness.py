@@ -68,7 +68,7 @@ def test_a_session_whose_only_pnode_hangs_says_so(monkeypatch) -> None:
     stage.run_until("orchestrator tells: step_done step=1")
     stage.world.watch.causes += 1  # The hang is a fault that may cost a rollback.
     reason = "one of its computations has not ended after 99.0 s"
-    monkeypatch.setattr(PNodes, "_hung", lambda self, heartbeat: reason)
+    monkeypatch.setattr(PNodes, "_hang_reason", lambda self, heartbeat: reason)
     stage.run_for(5.0)
     (info,) = stage.ask(m.SessionQuery(session=stage.session))[0].sessions
     assert (info.state, reason in info.reason) == ("waiting", True)

@@ -287,7 +287,7 @@ def test_a_release_that_answers_questions_is_not_deleted() -> None:
     assert (untrained.kind, untrained.reason.endswith("or name a release of it: 'words'")) == ("NotFound", True)
     assert isinstance(stage.ask(m.FollowReplicas(target="words"))[0], m.Replicas)
     (refusal,) = stage.ask(m.DeleteRelease(release=release.id))
-    assert refusal.reason == "release 'words' is in use: it answers questions"
+    assert refusal.reason == "release 'words' is in use: it serves inference requests"
 
 
 def test_no_weights_are_deleted_while_a_release_cannot_be_read() -> None:

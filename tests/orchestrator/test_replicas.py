@@ -27,7 +27,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.draws import Draws
+from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.replicas import Weights
@@ -85,7 +85,7 @@ class Bench:
             state=SessionState(),
             targets=Targets({}),
             evaluate=lambda *_: None,
-            auditors=Auditors(self.effects, Draws(self.effects, lambda: False), None),
+            auditors=Auditors(self.effects, AuditDraws(self.effects, lambda: False), None),
             superseded=lambda owner: None,
         )
 

@@ -18,7 +18,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.analysis import analyse
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.draws import Draws
+from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forward import Read
 from dcnr.orchestrator.inference.request_queue import ATTEMPTS
@@ -122,7 +122,7 @@ class Bench:
             state=SessionState(),
             targets=Targets({}),
             evaluate=self.serving.evaluate,
-            auditors=Auditors(self.effects, Draws(self.effects, lambda: False), None),
+            auditors=Auditors(self.effects, AuditDraws(self.effects, lambda: False), None),
             superseded=lambda owner: None,
         )
 

@@ -11,7 +11,7 @@ from dcnr.config import Limits
 from dcnr.ids import Epoch, Incarnation, LogIndex, PeerId, SessionId
 from dcnr.machine import StoreCreate, StoreTaken
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.session_log import SessionLog, add_up
+from dcnr.orchestrator.session_log import SessionLog, replay
 from dcnr.session.log import FOLDED, Author, Entry, Kind, SessionState, apply_entry, head_key, log_key
 from dcnr.session.recipe import Recipe
 from tests.orchestrator.shelf import Alone, Shelf
@@ -60,7 +60,7 @@ def goes_on_from_the_log(orchestrator: Alone) -> bool:
     """It acquires the session, and writes down the state that it has read."""
     log = the_log()
     acquired = Entry.from_bytes(orchestrator.store.objects[key(len(log) + 1)])
-    return acquired.kind is Kind.ACQUIRE and add_up([acquired.to_bytes()]) == apply_entry(add_up(log), acquired)
+    return acquired.kind is Kind.ACQUIRE and replay([acquired.to_bytes()]) == apply_entry(replay(log), acquired)
 
 
 def test_the_run_is_worth_reading() -> None:
@@ -127,7 +127,7 @@ def test_entries_are_appended_one_at_a_time_in_their_order() -> None:
     assert sum(isinstance(effect, StoreCreate) for effect in shelf.effects.out) == 1
     shelf.settle()
     assert done == [1, 2, 3]
-    assert log.state == replace(add_up(list(shelf.objects.values())), last=LogIndex(3))
+    assert log.state == replace(replay(list(shelf.objects.values())), last=LogIndex(3))
     assert log.state.status == "running"
 
 

@@ -11,7 +11,7 @@ from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
-from dcnr.orchestrator.placement.data_parallel import shared
+from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem, bytes_needed, training_problem
 from dcnr.orchestrator.placement.search import solve
 from dcnr.session.recipe import Recipe
@@ -59,7 +59,7 @@ def test_the_second_updater_has_the_class_and_the_memory_and_is_lost_on_its_own(
 
 
 def sharing(found: Problem):
-    made = shared(found, 8)
+    made = step_estimator(found, 8)
     assert made is not None
     return made
 
@@ -95,7 +95,7 @@ def test_two_updaters_only_send_each_other_their_sums() -> None:
 
 
 def test_a_model_that_fits_on_no_pnode_cannot_be_shared() -> None:
-    assert shared(problem(10.0, 10.0, memory=PARAMETERS * 4), 8) is None
+    assert step_estimator(problem(10.0, 10.0, memory=PARAMETERS * 4), 8) is None
 
 
 def test_strangers_and_other_classes_do_not_take_part() -> None:
@@ -112,4 +112,4 @@ def test_a_pipeline_says_why_the_batch_is_not_shared() -> None:
     found = solve(replace(problem(10.0, 10.0, memory=whole[PeerId("a")]), gradient_bits=8))
     assert isinstance(found, Placement)
     assert not found.data_parallel
-    assert all("PNodes do not share the batch, because none has the " in why for why in found.why.values())
+    assert all("training is not data-parallel, because none has the " in why for why in found.why.values())

@@ -10,7 +10,7 @@ from dcnr.devtools.sim.lines import Line
 from dcnr.devtools.sim.scale import Crowd, Setting
 from dcnr.devtools.sim.violation import Violation
 from dcnr.model.templates import gpt
-from dcnr.orchestrator.placement.data_parallel import shared
+from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.session.recipe import Recipe
 
@@ -33,7 +33,7 @@ def setting(pnodes: int) -> Setting:
 @pytest.mark.parametrize("pnodes", [2, 3, 6])
 def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None:
     chosen = setting(pnodes)
-    sharing = shared(chosen.problem(), 8)
+    sharing = step_estimator(chosen.problem(), 8)
     assert sharing is not None
     planned, found = sharing.step_with(pnodes, 8 * pnodes), Crowd(chosen, seed=0).measure(2, PATIENCE_S)
     assert planned.exchange_s > planned.step_s / 3
@@ -45,7 +45,7 @@ def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None
 def test_with_a_delay_a_step_is_computed_while_the_one_before_is_exchanged() -> None:
     chosen = setting(6)
     chosen = replace(chosen, recipe=replace(chosen.recipe, delay=1))
-    planned, found = shared(chosen.problem(), 8).step_with(6, 48), Crowd(chosen, seed=0).measure(4, PATIENCE_S)
+    planned, found = step_estimator(chosen.problem(), 8).step_with(6, 48), Crowd(chosen, seed=0).measure(4, PATIENCE_S)
     assert 0.9 * planned.delayed_s < sum(found.step_s) / 4 < 0.85 * planned.step_s
 
 

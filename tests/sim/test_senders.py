@@ -14,7 +14,7 @@ from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.ids import PeerId
-from dcnr.orchestrator.audit.findings import DOUBTS_MOST, Findings
+from dcnr.orchestrator.audit.findings import DOUBTS_MOST, AuditFindings
 from dcnr.pnode.audit.misbehavior_names import BOASTING
 from dcnr.protocol import messages as m
 
@@ -55,13 +55,13 @@ def lies_to_hosts(process: Process, peer: PeerId, message: m.TensorFrame) -> boo
 def parted(monkeypatch: pytest.MonkeyPatch) -> list[set[PeerId]]:
     """The PNodes that are kept apart, because one of them lies."""
     pairs: list[set[PeerId]] = []
-    part: Any = Findings.part
+    part: Any = AuditFindings.part
 
-    def parting(findings: Findings, one: PeerId, other: PeerId) -> None:
+    def parting(findings: AuditFindings, one: PeerId, other: PeerId) -> None:
         pairs.append({one, other})
         part(findings, one, other)
 
-    monkeypatch.setattr(Findings, "part", parting)
+    monkeypatch.setattr(AuditFindings, "part", parting)
     return pairs
 
 

@@ -200,7 +200,7 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     from dcnr.model.inference_memory import memory as serving_memory
     from dcnr.model.rewrite import SERVING, TRAINING, rewritten
     from dcnr.orchestrator.placement.cost import need_of
-    from dcnr.orchestrator.placement.refusals import spared
+    from dcnr.orchestrator.placement.refusals import memory_saving_hint
     from dcnr.orchestrator.placement.search import solve
     from dcnr.session.recipe import Recipe
 
@@ -218,7 +218,7 @@ def fitting(definition: Definition, nodes: Iterable[NodeInfo]) -> dict[str, str]
     problem = placement_problem(written, run, Recipe(steps=1, batch_size=8, microbatches=4), candidates)
     need = need_of(problem, tuple(run.vnodes), 1)
     if free and need > sum(free):
-        trains = f"no: the connected PNodes have {size(sum(free))}{spared(problem)}"
+        trains = f"no: the connected PNodes have {size(sum(free))}{memory_saving_hint(problem)}"
     elif isinstance(answer := solve(problem), str):
         trains = f"no: {answer}"
     else:

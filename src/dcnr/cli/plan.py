@@ -18,7 +18,7 @@ from dcnr.errors import NoCapacity, UsageError
 if TYPE_CHECKING:
     from dcnr.ids import PeerId, VNodeId
     from dcnr.model.network import Network
-    from dcnr.orchestrator.placement.problem import Candidate, Problem, Stage
+    from dcnr.orchestrator.placement.problem import Candidate, Problem, StageTime
     from dcnr.protocol.messages import NodeInfo
     from dcnr.session.recipe import Recipe
 
@@ -231,7 +231,7 @@ def plan(
 
 
 def forecast(
-    network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, Stage]
+    network: Network, recipe: Recipe, spots: Mapping[VNodeId, PeerId], stages: Mapping[PeerId, StageTime]
 ) -> dict[str, Any]:
     """Predicts step time, throughput, bubble and traffic of a pipeline placement. Stage times include transfers; placement minimizes them."""
     from dcnr.model.memory import edge_bytes
@@ -274,9 +274,9 @@ def forecast(
 
 def _data_parallel_forecast(problem: Problem, recipe: Recipe, alone_s: float) -> dict[str, Any] | None:
     """Predicts data-parallel training; ``None`` if no PNode has room for the whole model. ``alone_s``: the pipeline's time per microbatch."""
-    from dcnr.orchestrator.placement.data_parallel import shared
+    from dcnr.orchestrator.placement.data_parallel import step_estimator
 
-    if problem.twins or (sharing := shared(problem, GRADIENT_BITS)) is None:
+    if problem.twins or (sharing := step_estimator(problem, GRADIENT_BITS)) is None:
         return None
     step = sharing.step(recipe.microbatches)
     return {

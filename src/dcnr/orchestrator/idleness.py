@@ -21,14 +21,14 @@ def why_idle(peer: PeerId, node: Node, owners: Iterable[Owner], *, group: bool =
     reasons = []
     for owner in owners:
         if owner.state.status not in ENDED and (
-            reason := _of_group(owner, peer, node) if group else _of(owner, peer, node)
+            reason := _group_reason(owner, peer, node) if group else _pnode_reason(owner, peer, node)
         ):
             name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name
             reasons.append(f"not used by {name!r}: {reason}")
     return "; ".join(fewer(list(dict.fromkeys(reasons))))
 
 
-def _of(owner: Owner, peer: PeerId, node: Node) -> str:
+def _pnode_reason(owner: Owner, peer: PeerId, node: Node) -> str:
     if missing := missing_software(owner, node):
         return missing
     if owner.phase is Phase.WAITING:
@@ -45,9 +45,9 @@ def _of(owner: Owner, peer: PeerId, node: Node) -> str:
     return "the session is a pipeline that has enough machines, or needs one with more memory"
 
 
-def _of_group(owner: Owner, peer: PeerId, node: Node) -> str:
+def _group_reason(owner: Owner, peer: PeerId, node: Node) -> str:
     if owner.state.data_parallel and owner.phase is not Phase.WAITING:
-        return _of(owner, peer, node)
+        return _pnode_reason(owner, peer, node)
     if not owner.recipe.gradient_bits:
         return "the session is a pipeline (it has no --gradient-bits), and pipelines use only the leader"
     if not owner.state.placement and owner.phase is not Phase.WAITING:

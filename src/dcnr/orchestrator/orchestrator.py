@@ -44,7 +44,7 @@ from dcnr.membership.community import NO_COMMUNITY, Community
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.draws import Draws
+from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.audit.inference import AnswerAudits
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -146,7 +146,7 @@ class OrchestratorMachine:
                 seed=seed,
                 out=self._effects.out,
             )
-        self._draws = Draws(self._effects, lambda: bool(self._leases.others()))
+        self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
         self._answer_audits: AnswerAudits | None = None
         if self._admissions is not None:
@@ -186,7 +186,7 @@ class OrchestratorMachine:
         self.relays = self._pnodes.relays
         self._started_at: Instant | None = None
         self._last_at = Instant(0.0)
-        self._looked_at = Instant(0.0)
+        self._checked_at = Instant(0.0)
 
     # --- the machine's interface ----------------------------------------------------------------------------
 
@@ -248,8 +248,8 @@ class OrchestratorMachine:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
         # When a PNode turns red, a Tick comes.
-        if not isinstance(event, Received) or now - self._looked_at >= self.limits.heartbeat_interval_s:
-            self._looked_at = now
+        if not isinstance(event, Received) or now - self._checked_at >= self.limits.heartbeat_interval_s:
+            self._checked_at = now
             self._pnodes.find_lost()
         if self._gossip is not None:
             self._gossip.time_passed(now)

@@ -101,7 +101,7 @@ class PNodes:
             regrouped = known.capabilities.member_bytes != capabilities.member_bytes
             known.capabilities = capabilities
             if regrouped and known.usable:
-                self._of_use_again(descriptor.peer)
+                self._usable_again(descriptor.peer)
             if before.addresses != descriptor.addresses:
                 self._tell_addresses(known)
         effects.nodes[descriptor.peer].local = local
@@ -145,7 +145,7 @@ class PNodes:
         node.pulse.down_since = None
         self._auditors.link_up(event.peer)
         if not node.hung:
-            self._back(event.peer, node)
+            self._returned(event.peer, node)
 
     def link_down(self, peer: PeerId) -> None:
         self._early.pop(peer, None)
@@ -191,7 +191,7 @@ class PNodes:
 
     # --- losses ---------------------------------------------------------------------------------------------
 
-    def _back(self, peer: PeerId, node: Node) -> None:
+    def _returned(self, peer: PeerId, node: Node) -> None:
         if node.gone:
             # It counted as lost and is back: what it held is invalid, and the answer to its next heartbeat will say so.
             node.gone = False
@@ -214,9 +214,9 @@ class PNodes:
         if node.usable:
             self._tell_quarantine(peer, node)
         if not reason:
-            self._of_use_again(peer)
+            self._usable_again(peer)
 
-    def _of_use_again(self, peer: PeerId) -> None:
+    def _usable_again(self, peer: PeerId) -> None:
         self._sessions.place_if_waiting()
         for owner in self._sessions.oldest_first():
             owner.contributors.invite(peer)
@@ -270,12 +270,12 @@ class PNodes:
     def heard(self, peer: PeerId, node: Node, message: m.Message) -> None:
         """Updates a PNode's status from any message of it: whether it hangs, is back, or leaves."""
         if isinstance(message, m.Heartbeat):
-            node.hung = self._hung(message)
+            node.hung = self._hang_reason(message)
         if node.hung and not node.gone:
             self._lost(peer, node.hung)
         elif node.gone and node.linked and not node.hung:
             # It was silent for too long, although its link stayed open: treat it as if it had connected again.
-            self._back(peer, node)
+            self._returned(peer, node)
         if isinstance(message, m.Heartbeat):
             self._heartbeat(peer, node, message)
         elif isinstance(message, m.Leave):
@@ -303,7 +303,7 @@ class PNodes:
             # Programs know this event by its name.
             self._effects.emit("leaving" if node.leaving else "of_use_again", None, {"peer": peer})
             if not node.leaving:
-                self._of_use_again(peer)
+                self._usable_again(peer)
         node.tasks_done = sum(p.tasks_done for p in message.progress)
         if message.lines:
             self._effects.nodes.measured(peer, message.lines)
@@ -334,7 +334,7 @@ class PNodes:
             reason = restart.reason[: effects.limits.address_characters]
             effects.emit("worker_restarted", session, {"peer": peer, "reason": reason})
 
-    def _hung(self, heartbeat: m.Heartbeat) -> str:
+    def _hang_reason(self, heartbeat: m.Heartbeat) -> str:
         """Why a PNode counts as lost despite its heartbeats: its volunteer has paused it, or a task runs far too long. '' = it computes."""
         if heartbeat.stopped:
             return "its owner has paused it, and no other PNode had room for what it hosted"

@@ -22,19 +22,19 @@ Body = Callable[[LogIndex], Mapping[str, Any]]
 """Builds a log entry's body when its turn comes, because only then its index and the state before it are known."""
 
 
-HINT_DIGITS = 20
+_HEAD_DIGITS = 20
 """Digits in the name of a log entry; a longer ``log/HEAD`` is invalid."""
 
 
 async def read_entries(effects: Effects, id: SessionId, first: int) -> list[bytes]:
     """Read the stored entries from ``first`` up to the first missing one."""
-    found: list[bytes] = []
-    while (data := await effects.read(log_key(id, first + len(found)))) is not None:
-        found.append(data)
-    return found
+    stored: list[bytes] = []
+    while (data := await effects.read(log_key(id, first + len(stored)))) is not None:
+        stored.append(data)
+    return stored
 
 
-def add_up(entries: list[bytes]) -> SessionState:
+def replay(entries: list[bytes]) -> SessionState:
     """Replays log entries into a session state. Raises :class:`ProtocolError` if one is invalid or does not fit those before it."""
     state = SessionState()
     for entry in entries:
@@ -45,8 +45,8 @@ def add_up(entries: list[bytes]) -> SessionState:
 async def read_state(effects: Effects, id: SessionId) -> SessionState:
     """Reads a session's state: from ``log/HEAD`` back to an entry with the complete state, then forward. A missing, stale or wrong
     ``log/HEAD`` only costs time, because all entries are then read. Raises :class:`ProtocolError`."""
-    hint = await effects.read(head_key(id))
-    first = int(hint) if hint is not None and len(hint) <= HINT_DIGITS and hint.isdigit() else 1
+    head = await effects.read(head_key(id))
+    first = int(head) if head is not None and len(head) <= _HEAD_DIGITS and head.isdigit() else 1
     while first > 1:
         try:
             entry = Entry.from_bytes(await effects.read(log_key(id, first)) or b"")
@@ -56,11 +56,11 @@ async def read_state(effects: Effects, id: SessionId) -> SessionState:
         if entry.index == first and entry.kind in FOLDED:
             break
         first = first - 1 if entry.index == first else 1
-    return add_up(await read_entries(effects, id, max(first, 1)))
+    return replay(await read_entries(effects, id, max(first, 1)))
 
 
 @dataclass(slots=True, kw_only=True)
-class Append:
+class _PendingAppend:
     kind: Kind
     body: Body
     then: Callable[[LogIndex | None], None]
@@ -80,7 +80,7 @@ class SessionLog:
         self._effects = effects
         self._id = id
         self._superseded = superseded
-        self._queue: deque[Append] = deque()
+        self._queue: deque[_PendingAppend] = deque()
         self._appending = False
         self._closed = False
         """Whether another orchestrator owns the log, so that pending entries must not be appended."""
@@ -107,7 +107,7 @@ class SessionLog:
         orchestrator owns the log."""
 
         def ask(then: Callable[[LogIndex | None], None]) -> None:
-            self._queue.append(Append(kind=kind, body=body, then=then))
+            self._queue.append(_PendingAppend(kind=kind, body=body, then=then))
             self._next()
 
         index: LogIndex | None = None if self._closed else await Asked(ask)
@@ -117,9 +117,9 @@ class SessionLog:
 
     async def acquire(self) -> LogIndex:
         """Appends ``Acquire``, whose index is the new epoch. If this orchestrator is the owner already, that only raises the epoch."""
-        return await self.written(Kind.ACQUIRE, self._folded)
+        return await self.written(Kind.ACQUIRE, self._acquire_body)
 
-    def _folded(self, index: LogIndex) -> Mapping[str, Any]:
+    def _acquire_body(self, index: LogIndex) -> Mapping[str, Any]:
         """The body of an ``Acquire`` entry: the complete session state."""
         return {"folded": self.state.to_json()}
 
@@ -131,7 +131,7 @@ class SessionLog:
     async def _write(self) -> None:
         """Write the oldest entry of the queue."""
         if self._queue[0].kind is not Kind.ACQUIRE and self.state.owner not in (None, self._effects.author):
-            self._queue.appendleft(Append(kind=Kind.ACQUIRE, body=self._folded, then=lambda index: None))
+            self._queue.appendleft(_PendingAppend(kind=Kind.ACQUIRE, body=self._acquire_body, then=lambda index: None))
         append = self._queue[0]
         index = LogIndex(self.state.last + 1)
         entry = self._effects.signed(
@@ -145,9 +145,9 @@ class SessionLog:
                 session=self._id,
             )
         )
-        found = await self._effects.write(log_key(self._id, index), entry.to_bytes())
+        stored = await self._effects.write(log_key(self._id, index), entry.to_bytes())
         self._appending = False
-        if found is None or _is(found, entry):
+        if stored is None or _is_own(stored, entry):
             self._queue.popleft()
             self.state = apply_entry(self.state, entry)
             if entry.kind is Kind.ACQUIRE:
@@ -156,17 +156,17 @@ class SessionLog:
             append.then(index)
             self._next()
         else:
-            self._foreign(found, append)
+            self._lost_race(stored, append)
         waiting, self._waiting = self._waiting, []
         for then in waiting:
             then(None)
 
-    def _foreign(self, found: bytes, append: Append) -> None:
+    def _lost_race(self, stored: bytes, append: _PendingAppend) -> None:
         """Handles a lost race for a log index. Before our first ``Acquire``, the winner may be a late entry of our own previous process:
         continue reading. Otherwise the owner is alive, or there is a newer one: step down."""
         ours = self.state.owner == self._effects.author
         try:
-            entry = Entry.from_bytes(found)
+            entry = Entry.from_bytes(stored)
             self.state = apply_entry(self.state, entry)
         except ProtocolError as error:
             self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
@@ -180,11 +180,11 @@ class SessionLog:
         """Checks for a newer owner: reads the next log entry, and steps down if it exists."""
         if self._appending or self._closed:
             return  # The current append will find it.
-        found = await self._effects.read(log_key(self._id, self.state.last + 1))
-        if found is None or self._appending or self._closed:
+        stored = await self._effects.read(log_key(self._id, self.state.last + 1))
+        if stored is None or self._appending or self._closed:
             return
         try:
-            entry = Entry.from_bytes(found)
+            entry = Entry.from_bytes(stored)
         except ProtocolError as error:
             self._step_down(f"log entry {self.state.last + 1} cannot be read: {error}")
             return
@@ -204,9 +204,9 @@ class SessionLog:
         self.retire()  # Requests of clients that wait for an entry look for the new owner, so it must be known by then.
 
 
-def _is(found: bytes, entry: Entry) -> bool:
+def _is_own(stored: bytes, entry: Entry) -> bool:
     """Whether the stored bytes are our own entry, from an earlier attempt whose outcome was unknown."""
     try:
-        return Entry.from_bytes(found).nonce == entry.nonce
+        return Entry.from_bytes(stored).nonce == entry.nonce
     except ProtocolError:
         return False

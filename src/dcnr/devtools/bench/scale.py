@@ -25,7 +25,7 @@ from dcnr.errors import NoCapacity
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import TRAINING, rewritten
-from dcnr.orchestrator.placement.data_parallel import shared
+from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.runtime.switch import Switch
@@ -93,7 +93,9 @@ def _planned(client: Client) -> tuple[int, float]:
     written = analyse(templates.gpt(**LINE_MODEL).definition())
     candidates = (replace(as_candidate(info), link_bytes_per_s=LINE_BYTES_PER_S) for info in client.nodes())
     recipe = Recipe(steps=1, batch_size=ROWS, microbatches=1)
-    sharing = shared(placement_problem(written, rewritten(written, TRAINING), recipe, candidates), GRADIENT_BITS)
+    sharing = step_estimator(
+        placement_problem(written, rewritten(written, TRAINING), recipe, candidates), GRADIENT_BITS
+    )
     count = MICROBATCHES
     while sharing is not None and count <= _MICROBATCHES_MOST:
         if (gain := sharing.step_with(1, count).step_s / sharing.step(count).step_s) >= LINE_GAIN:

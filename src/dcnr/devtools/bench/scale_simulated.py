@@ -15,7 +15,7 @@ from dcnr.devtools.sim.lines import Line
 from dcnr.devtools.sim.scale import Crowd, Measured, Setting
 from dcnr.devtools.sim.sizes import SUM, UPDATE
 from dcnr.model import templates
-from dcnr.orchestrator.placement.data_parallel import Shared, shared
+from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
 from dcnr.session.recipe import Recipe
 
 MODEL: dict[str, Any] = {"layers": 12, "dim": 768, "heads": 12, "vocab": 50_304, "context": 1024}
@@ -108,9 +108,9 @@ def _tokens_per_s(found: Sequence[Measured]) -> float:
     return float(harmonic_mean([each.tokens_per_s for each in found]))
 
 
-def _planned(setting: Setting) -> Shared:
+def _planned(setting: Setting) -> StepEstimate:
     """What ``dcnr plan`` predicts for all of the PNodes."""
-    sharing = shared(setting.problem(), GRADIENT_BITS)
+    sharing = step_estimator(setting.problem(), GRADIENT_BITS)
     assert sharing is not None
     return sharing.step_with(len(setting.gflops), setting.recipe.microbatches)
 

@@ -13,7 +13,7 @@ from dcnr.devtools.sim.worker import ComputeError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
-from dcnr.orchestrator.placement.data_parallel import Costs
+from dcnr.orchestrator.placement.data_parallel import ModelCosts
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
 
@@ -32,7 +32,7 @@ def _version(step: int) -> str:
 class Sizes:
     """What all processes of a session have in common."""
 
-    def __init__(self, network: Network, recipe: Recipe, costs: Costs) -> None:
+    def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts) -> None:
         self.costs = costs
         self.microbatches, self.delay = recipe.microbatches, recipe.delay
         definition = network.definition

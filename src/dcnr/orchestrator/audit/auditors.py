@@ -9,11 +9,11 @@ from functools import partial
 from dcnr.flow import Asked
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.draws import Draws
-from dcnr.orchestrator.audit.evidence import Archive
+from dcnr.orchestrator.audit.draws import AuditDraws
+from dcnr.orchestrator.audit.evidence import EvidenceArchive
 from dcnr.orchestrator.audit.pipeline.audit import Audit
 from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
-from dcnr.orchestrator.audit.pipeline.tolerance_check import Comparison
+from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import Opens
@@ -27,14 +27,14 @@ LATE_MOST = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class AuditorQuery:
     """The requirements for the next auditor of an audit."""
 
     session: SessionId
     numeric_class: str
     """Numeric class of the audited PNode."""
     draw: Draw
-    not_these: Sequence[PeerId]
+    excluded: Sequence[PeerId]
     """PNodes to exclude, with all of their operators: first the audited one, then others that have computed the same."""
     trusted: bool
     """Whether to prefer trusted PNodes, because two newcomers may belong to the same person."""
@@ -46,7 +46,7 @@ class Wanted:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Search:
-    wanted: Wanted
+    query: AuditorQuery
     until: Instant
     then: Callable[[PeerId | None], None]
 
@@ -55,9 +55,9 @@ class Auditors:
     """All recomputations that this orchestrator has ordered. ``ledger``: ``None`` = a network without identities, where nothing is
     audited."""
 
-    def __init__(self, effects: Effects, draws: Draws, ledger: StoredLedger | None) -> None:
+    def __init__(self, effects: Effects, draws: AuditDraws, ledger: StoredLedger | None) -> None:
         self.draws = draws
-        self.archive = Archive(effects)
+        self.archive = EvidenceArchive(effects)
         self._effects = effects
         self._stored = ledger
         self._running: dict[SessionId, Recomputation] = {}
@@ -100,23 +100,23 @@ class Auditors:
         return not self.is_trusted(peer) or any(map(self.is_trusted, auditors))
 
     async def ask(
-        self, audit: Audit, wanted: Wanted, opens: Opens, doubted: int, is_pointless: Callable[[], bool]
+        self, audit: Audit, query: AuditorQuery, opens: Opens, doubted: int, is_pointless: Callable[[], bool]
     ) -> bool:
         """Has one more auditor recompute the audited stage. ``False`` = nobody is suitable, all suitable ones stayed busy for too long, or
         ``is_pointless``. ``doubted``: the step on which others disagree, whose inputs are stored as evidence; 0 = none."""
         interval, asked_at = audit.interval, self._effects.awake
-        auditor = await self.find(wanted, self._effects.limits.auditor_patience_s - interval.waited_s)
+        auditor = await self.find(query, self._effects.limits.auditor_patience_s - interval.waited_s)
         interval.waited_s += self._effects.awake - asked_at
         if auditor is None or is_pointless():
             return False
         audit.outcomes.append(await self.recompute(audit, auditor, opens, doubted))
         return True
 
-    def find(self, wanted: Wanted, patience_s: float) -> Asked[PeerId | None]:
+    def find(self, query: AuditorQuery, patience_s: float) -> Asked[PeerId | None]:
         """Wait for a free auditor. ``None`` = nobody is suitable, or all who are have computed other audits for the whole time."""
 
         def ask(then: Callable[[PeerId | None], None]) -> None:
-            search = _Search(wanted=wanted, until=Instant(self._effects.awake + patience_s), then=then)
+            search = _Search(query=query, until=Instant(self._effects.awake + patience_s), then=then)
             self._answer_searches()  # The older ones come first.
             if not self._answer(search):
                 self._searches.append(search)
@@ -124,9 +124,9 @@ class Auditors:
 
         return Asked(ask)
 
-    def has(self, wanted: Wanted) -> bool:
+    def has(self, query: AuditorQuery) -> bool:
         """Whether any PNode, busy or not, meets the requirements for an auditor."""
-        return bool(self._suitable(wanted))
+        return bool(self._suitable(query))
 
     def _answer_searches(self) -> None:
         """Ends the searches for an auditor that need not wait any longer, oldest first."""
@@ -136,45 +136,45 @@ class Auditors:
 
     def _answer(self, search: _Search) -> bool:
         """Ends a search with the best free auditor, or with none; ``False`` = it has to keep waiting."""
-        suitable, wanted = self._suitable(search.wanted), search.wanted
+        suitable, query = self._suitable(search.query), search.query
         busy = {running.auditor for running in self._running.values()}
         free = [peer for peer in suitable if peer not in busy]
         useful = free
-        if wanted.decides and any(map(self.is_trusted, suitable)):
+        if query.decides and any(map(self.is_trusted, suitable)):
             useful = [peer for peer in free if self.is_trusted(peer)]
         if suitable and not useful and not self._effects.reached(search.until):
             return False
         if search in self._searches:
             self._searches.remove(search)
-        search.then(min(useful or free, key=partial(self._order, wanted), default=None))
+        search.then(min(useful or free, key=partial(self._order, query), default=None))
         return True
 
-    def _suitable(self, wanted: Wanted) -> list[PeerId]:
+    def _suitable(self, query: AuditorQuery) -> list[PeerId]:
         """The PNodes that could compute an audit, whether or not they are busy."""
-        nodes, audited = self._effects.nodes, wanted.not_these[0]
-        operators = {nodes[peer].operator for peer in wanted.not_these if peer in nodes} - {""}
+        nodes, audited = self._effects.nodes, query.excluded[0]
+        operators = {nodes[peer].operator for peer in query.excluded if peer in nodes} - {""}
         return [
             peer
             for peer, node in nodes.items()
             if node.available
-            and peer not in wanted.not_these
+            and peer not in query.excluded
             and node.operator not in operators
-            and (node.capabilities.numeric_class != wanted.numeric_class) == wanted.across
+            and (node.capabilities.numeric_class != query.numeric_class) == query.across
             and not self._is_slow(peer, audited)
         ]
 
-    def _order(self, wanted: Wanted, peer: PeerId) -> tuple[bool, bool, float]:
+    def _order(self, query: AuditorQuery, peer: PeerId) -> tuple[bool, bool, float]:
         """Sort key for choosing an auditor: trusted first if required, then idle ones, then by the draw, which nobody can influence."""
-        distrusted = wanted.trusted and not self.is_trusted(peer)
-        return distrusted, bool(self._effects.nodes[peer].reserved), wanted.draw.share(peer, "auditor")
+        distrusted = query.trusted and not self.is_trusted(peer)
+        return distrusted, bool(self._effects.nodes[peer].reserved), query.draw.share(peer, "auditor")
 
     def hands_over_slowly(self, peer: PeerId) -> bool:
         """Whether several auditors recently timed out fetching a PNode's inputs. They are not asked about it again for some time, so it
         could avoid audits in this way."""
-        slow = [auditor for auditor, audited in self._lately() if audited == peer]
+        slow = [auditor for auditor, audited in self._recent_timeouts() if audited == peer]
         return len(slow) >= LATE_MOST and self.may_blame(peer, slow)
 
-    def _lately(self) -> list[tuple[PeerId, PeerId]]:
+    def _recent_timeouts(self) -> list[tuple[PeerId, PeerId]]:
         """The (auditor, audited PNode) pairs of the audits that have recently timed out."""
         now = self._effects.now
         self._late = {pair: until for pair, until in self._late.items() if until > now}
@@ -183,7 +183,7 @@ class Auditors:
     def _is_slow(self, auditor: PeerId, audited: PeerId) -> bool:
         """Whether to avoid an auditor for a PNode after recent timeouts. The audited PNode, which serves the tensors, may be the slow one,
         so the auditor is avoided for other PNodes only after timeouts with two."""
-        others = {other for late, other in self._lately() if late == auditor}
+        others = {other for late, other in self._recent_timeouts() if late == auditor}
         return audited in others or len(others) >= LATE_MOST
 
     def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[AuditorOutcome]:
@@ -198,7 +198,7 @@ class Auditors:
                 then(outcome)
                 self._answer_searches()
 
-            kind = Recomputation if audit.across is None else Comparison
+            kind = Recomputation if audit.across is None else ToleranceCheck
             running = kind(effects=self._effects, audit=audit, auditor=auditor, opens=opens, then=over, doubted=doubted)
             self._running[running.id] = running
 
@@ -214,7 +214,7 @@ class Auditors:
         """Cancels the recomputations and searches of a session that has ended, or that another orchestrator owns."""
         for running in [running for running in self._running.values() if running.session == session]:
             running.lost("the session has ended")
-        for search in [search for search in self._searches if search.wanted.session == session]:
+        for search in [search for search in self._searches if search.query.session == session]:
             self._searches.remove(search)
             search.then(None)
 

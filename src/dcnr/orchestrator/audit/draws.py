@@ -30,7 +30,7 @@ _INTERVALS = "community/intervals/"
 _RECEIPTS = "receipts.json"
 
 
-class Draws:
+class AuditDraws:
     """Makes this orchestrator's draws, and collects the others' for its own intervals. ``others``: whether others are alive."""
 
     def __init__(self, effects: Effects, others: Callable[[], bool]) -> None:
@@ -145,11 +145,11 @@ class Draws:
         for key in await self._effects.listed_once(prefix) or ():
             if key != f"{prefix}{_RECEIPTS}":
                 data = await self._effects.read(key)
-                if (draw := self._opened(data or b"", interval)) is not None:
+                if (draw := self._verified(data or b"", interval)) is not None:
                     found.append(draw)
         return found
 
-    def _opened(self, data: bytes, interval: Sha256) -> Draw | None:
+    def _verified(self, data: bytes, interval: Sha256) -> Draw | None:
         """The draw of an orchestrator of the charter for this interval; ``None`` = it is something else, or damaged."""
         community = self._effects.community
         assert community is not None

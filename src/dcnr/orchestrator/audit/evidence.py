@@ -24,7 +24,7 @@ from dcnr.membership.identity import is_signed
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.deletion import remove
-from dcnr.orchestrator.series import Series
+from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol.base import Signed
 from dcnr.session.log import SessionState, object_key
 from dcnr.session.record import Record
@@ -56,12 +56,12 @@ class Accusation:
     """The accused PNode's signed statement that it has stored a state other than the one in its receipt."""
 
 
-class Archive:
+class EvidenceArchive:
     """Stores evidence of wrong results with its input objects, and deletes the oldest beyond the limits on count and size."""
 
     def __init__(self, effects: Effects) -> None:
         self._effects = effects
-        self._series = Series(effects, lambda number: f"{PREFIX}{number:020d}", self._take)
+        self._shared_log = SharedLog(effects, lambda number: f"{PREFIX}{number:020d}", self._take)
         self._kept: list[tuple[str, int]] = []
         """Id and bytes of the evidence that is kept, the newest last."""
         self._old: set[str] = set()
@@ -157,8 +157,8 @@ class Archive:
     ) -> None:
         effects, created = self._effects, False
         while not created:
-            await self._series.read()
-            created = await self._series.append(json_bytes([id, size_bytes]))
+            await self._shared_log.read()
+            created = await self._shared_log.append(json_bytes([id, size_bytes]))
         # Each object separately: with a store that fails one call in five, a call for many would rarely succeed.
         for sha256, source in sources.items():
             if damaged := await effects.copied(((source, exhibit_key(id, sha256)),)):

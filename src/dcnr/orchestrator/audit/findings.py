@@ -26,7 +26,7 @@ GONE_MOST = 2
 """Maximum rollbacks per hour to repeat steps whose audit failed because their base states were lost. Further ones stay unaudited."""
 
 
-class Findings:
+class AuditFindings:
     """Acts on the results of one session's audits, and remembers which PNodes the session distrusts."""
 
     def __init__(self, context: Context) -> None:

@@ -34,7 +34,7 @@ from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.series import Series
+from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 
 CHARTERS = "charter/"
@@ -61,7 +61,7 @@ def member_key(peer: PeerId, number: int = 1) -> str:
     return f"community/members/{peer}" + (f".{number}" if number > 1 else "")
 
 
-def _member(data: bytes | None) -> tuple[str, str]:
+def _parse_member(data: bytes | None) -> tuple[str, str]:
     """Parses a member's object into its public key and invite."""
     key, _, invite = (data or b"").decode(errors="replace").partition(" ")
     return key, invite
@@ -71,11 +71,11 @@ def invite_key(invite: str) -> str:
     return f"{_INVITES}{invite}.json"
 
 
-def _place_key(invite: str, number: int) -> str:
+def _slot_key(invite: str, number: int) -> str:
     return f"{_INVITES}{invite}/{number:020d}"
 
 
-def _terms(data: bytes | None) -> tuple[int, int, str]:
+def _parse_invite(data: bytes | None) -> tuple[int, int, str]:
     """Parses an invite into expiry time, number of machines, and the hash of its join key (empty if there is no such invite)."""
     try:
         value = json.loads(data or b"{}")
@@ -109,8 +109,8 @@ class Admissions:
         self._addresses = addresses
         self._changed = changed
         self._ledger = ledger
-        self._decisions = Series(effects, decision_key, self._decide, community.decisions)
-        self._charters = Series(effects, charter_key, self._adopt, len(community.charters.envelopes))
+        self._decisions = SharedLog(effects, decision_key, self._decide, community.decisions)
+        self._charters = SharedLog(effects, charter_key, self._adopt, len(community.charters.envelopes))
         self._heard = Allowances(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
         """By invite: the machines that have joined, as far as they are known here."""
@@ -263,7 +263,7 @@ class Admissions:
             raise UnknownName(
                 f"expected the id of an invite, or its beginning, which `dcnr invite list` shows, found {beginning!r}"
             )
-        terms = map(_terms, await self._read_all([invite_key(id) for id in ids]))
+        terms = map(_parse_invite, await self._read_all([invite_key(id) for id in ids]))
         found = [
             m.InviteInfo(
                 invite=id, until_unix_s=until, uses=uses, joined=joined[id], revoked=id in self._community.closed
@@ -274,7 +274,7 @@ class Admissions:
         if beginning:
             if not found:
                 raise UnknownName(f"invite {beginning!r} is damaged in the store: make a new one")
-            places = [_place_key(ids[0], number) for number in range(1, found[0].joined + 1)]
+            places = [_slot_key(ids[0], number) for number in range(1, found[0].joined + 1)]
             machines = [PeerId((data or b"").decode(errors="replace")) for data in await self._read_all(places)]
             found = [replace(found[0], machines=tuple(machines))]
         return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(found))
@@ -298,7 +298,7 @@ class Admissions:
             raise ProtocolError("a machine joins with its own key")
         key, invite = await self.member(message.peer)
         if key != message.key.hex():
-            invite = await self._take_place(message)
+            invite = await self._take_slot(message)
             await self._bind(message, invite)
         signer = self._effects.signer
         assert signer is not None
@@ -308,14 +308,14 @@ class Admissions:
         """A member's public key and the invite by which it joined. For a non-member: an empty key, and its last invite, if any."""
         number, revoked = 1, ""
         while True:
-            key, invite = _member(await self._effects.read(member_key(peer, number)))
+            key, invite = _parse_member(await self._effects.read(member_key(peer, number)))
             if not key:
                 return "", revoked
             if invite not in self._community.revoked:
                 return key, invite
             number, revoked = number + 1, invite
 
-    async def _take_place(self, message: m.Join) -> str:
+    async def _take_slot(self, message: m.Join) -> str:
         """Finds the machine's slot in its invite or takes the first free one, so that a retry costs no second slot. Returns the invite's
         id; '' = the community is open."""
         if not message.join_key:
@@ -327,7 +327,7 @@ class Admissions:
         invite = invite_id(message.join_key)
         if invite in self._community.closed:
             raise NotAdmitted("this invite was revoked: ask for a new one")
-        until, uses, key = _terms(await self._effects.read(invite_key(invite)))
+        until, uses, key = _parse_invite(await self._effects.read(invite_key(invite)))
         if key != _hash(message.join_key):
             raise NotAdmitted("this community does not know the invite's join key: copy the whole invite")
         if self._effects.unix_s() > until:
@@ -337,7 +337,7 @@ class Admissions:
             if len(taken) >= uses:
                 raise NotAdmitted(f"this invite is used up (number of machines: {uses}): ask for a new one")
             place = len(taken) + 1
-            found = await self._effects.write(_place_key(invite, place), message.peer.encode())
+            found = await self._effects.write(_slot_key(invite, place), message.peer.encode())
             if len(taken) == place - 1:  # Another request may have been faster.
                 taken.append(message.peer if found is None else found.decode(errors="replace"))
         return invite
@@ -347,7 +347,7 @@ class Admissions:
         number, key = 1, message.key.hex()
         while True:
             found = await self._effects.write(member_key(message.peer, number), f"{key} {invite}".encode())
-            known, earlier = _member(found)
+            known, earlier = _parse_member(found)
             if found is not None and known != key:
                 raise NotAdmitted(
                     f"peer {message.peer} has joined with another key: use the home folder that has it, or a new one"

@@ -18,7 +18,7 @@ from dcnr.membership.community import Community
 from dcnr.membership.identity import Signer, is_signed, peer_of, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.series import Series
+from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.ledger import SETTLED_ENTRIES, Ledger, LedgerEntry, PNodeRecord, SettledWork
@@ -77,7 +77,7 @@ class StoredLedger(Ledger):
         self._community = community
         self._signer = signer
         self._changed = changed
-        self._series = Series(effects, entry_key, self._take)
+        self._shared_log = SharedLog(effects, entry_key, self._take)
         self._busy = False
         """Whether a synchronization is in progress: the store may answer late."""
         self._written_at: Instant | None = None
@@ -163,13 +163,13 @@ class StoredLedger(Ledger):
             return
         names = (key.removeprefix(_PREFIX) for key in keys)
         listed = [int(name) for name in names if name.isascii() and name.isdigit()]
-        await self._series.read()
-        while later := [number for number in listed if number > self._series.known]:
-            if min(later) == self._series.known + 1:
+        await self._shared_log.read()
+        while later := [number for number in listed if number > self._shared_log.known]:
+            if min(later) == self._shared_log.known + 1:
                 return  # It was deleted after it was listed: the next round has another list.
             # Those between were deleted: this orchestrator has just started, or was away for long.
-            self._series.known = min(later) - 1
-            await self._series.read()
+            self._shared_log.known = min(later) - 1
+            await self._shared_log.read()
         self._report_changes()
         while self._is_due():
             if await self._write(listed):
@@ -183,7 +183,7 @@ class StoredLedger(Ledger):
 
     async def _write(self, listed: Iterable[int]) -> bool:
         """Appends the queued work as one entry; ``False`` = another orchestrator won the race."""
-        number, works = self._series.known + 1, tuple(self._waiting[:_WORKS_MOST])
+        number, works = self._shared_log.known + 1, tuple(self._waiting[:_WORKS_MOST])
         state_every = self._effects.limits.ledger_state_every
         complete = number % state_every == 0
         entry = LedgerEntry(
@@ -193,7 +193,7 @@ class StoredLedger(Ledger):
             works=works,
             ledger=self.to_json() if complete else None,
         )
-        if not await self._series.append(seal(entry, self._signer)):
+        if not await self._shared_log.append(seal(entry, self._signer)):
             return False
         self._written_at = self._effects.now
         self._newest = number, works
@@ -205,7 +205,7 @@ class StoredLedger(Ledger):
         return True
 
     def _take(self, data: bytes) -> None:
-        number = self._series.known
+        number = self._shared_log.known
         try:
             entry = open_entry(data, self._community)
             if entry.number != number:

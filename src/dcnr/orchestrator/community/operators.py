@@ -21,7 +21,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_invite_id
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.series import Series
+from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
 
@@ -38,7 +38,7 @@ class Operators:
         self._community = community
         self._admissions = admissions
         self._certificates = Certificates()
-        self._series = Series(effects, certificate_key, self._take)
+        self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._complete = False
         """Whether everything that was in the store at the start has been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
@@ -49,7 +49,7 @@ class Operators:
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
-        await self._series.read()
+        await self._shared_log.read()
         if not self._complete:
             self._complete = True
             for peer in self._effects.nodes:
@@ -67,13 +67,13 @@ class Operators:
                 key=bytes.fromhex(value["key"]),
                 signature=bytes.fromhex(value["signature"]),
             )
-            certificate = self._opened(signed)
+            certificate = self._verified(signed)
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError, DCNRError):
             return
         if self._certificates.add(signed.key.hex(), certificate):
             self._next_end_unix_s = 0.0
 
-    def _opened(self, signed: m.Signed) -> OperatorCertificate:
+    def _verified(self, signed: m.Signed) -> OperatorCertificate:
         """Parses a certificate and checks its community and signature. Raises :class:`ProtocolError` and :class:`Refused`."""
         certificate = read_certificate(signed.body)
         if certificate.community != self._community.id:
@@ -122,7 +122,7 @@ class Operators:
         signed = message.certificate
         operator = signed.key.hex()
         check_operator(operator, self._community.charter.operators)
-        certificate = self._opened(signed)
+        certificate = self._verified(signed)
         subject, until_unix_s = certificate.subject, certificate.until_unix_s
         if 0 < until_unix_s <= self._effects.unix_s():
             raise UsageError(
@@ -144,7 +144,7 @@ class Operators:
                 raise Refused(
                     f"you have made another decision about {subject} at the same moment: see `dcnr trust list`, and try again"
                 )
-            await self._series.append(json_bytes(parts))  # Other orchestrators write, too.
+            await self._shared_log.append(json_bytes(parts))  # Other orchestrators write, too.
         self.judge()
         return m.Certified()
 

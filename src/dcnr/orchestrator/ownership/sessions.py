@@ -163,7 +163,7 @@ class Sessions:
         elif record is None or network is None:
             raise ProtocolError("its record is missing")
         elif session not in self.owners or not self.owners[session].active:  # Else it was created here meanwhile.
-            await self._found(self.add(session, record, network, state, UNCOUNTED))
+            await self._own_or_follow(self.add(session, record, network, state, UNCOUNTED))
 
     async def _record(self, session: SessionId) -> Record | None:
         """Reads a session's record; ``None`` if it is missing or belongs to another store. Raises :class:`ProtocolError`."""
@@ -197,7 +197,7 @@ class Sessions:
         self.owners[session] = owner
         return owner
 
-    async def _found(self, owner: Owner) -> None:
+    async def _own_or_follow(self, owner: Owner) -> None:
         owner.follow(owner.state)
         if owner.phase is not Phase.FOLLOWED:
             await owner.history.load()
@@ -263,11 +263,11 @@ class Sessions:
             if owner.active:
                 if not self._leases.alone:
                     owner.find_successor()  # An owner that was paused or cut off for long learns of its successor only from the log.
-            elif owner.phase is Phase.FOLLOWED and self._silent(owner):
+            elif owner.phase is Phase.FOLLOWED and self._owner_failed(owner):
                 self._effects.emit("taking_over", owner.id, {"silent": _owner_of(owner)})
                 start(self._take_over(owner))
 
-    def _silent(self, owner: Owner) -> bool:
+    def _owner_failed(self, owner: Owner) -> bool:
         """Whether the session's owner has failed: it is gone, or it is cut off from every PNode while this orchestrator sees
         a host. If no host is linked here, another orchestrator may take over without a rollback."""
         hosts, peer, effects = owner.hosts(), _owner_of(owner), self._effects

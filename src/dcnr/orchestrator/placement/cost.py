@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.memory import Memory, edge_bytes, memory, unit_cost
-from dcnr.orchestrator.placement.problem import Candidate, Problem, Stage
-from dcnr.orchestrator.placement.units import Link, Unit
+from dcnr.orchestrator.placement.problem import Candidate, Problem, StageTime
+from dcnr.orchestrator.placement.units import Unit, UnitLink
 
 BACKWARD_WORK = 3.0
 """A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
@@ -94,7 +94,7 @@ def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
         alone = network.vnodes[edge.source].out_edges[edge.source_slot] == (index,)
         leaving = window * size if alone and not problem.training else 0
         for one, other, here, there in ((source, target, leaving, arriving), (target, source, arriving, leaving)):
-            link = units[one].links.setdefault(other, Link(unit=other))
+            link = units[one].links.setdefault(other, UnitLink(unit=other))
             link.frames += frames
             link.bytes += frames * size
             link.kept_bytes += here
@@ -105,7 +105,7 @@ def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
 class _LinkTimes(dict[int, int]):
     """Picoseconds of a link by PNode, each computed when it is first needed: few PNodes are tried for a unit of many."""
 
-    def __init__(self, link: Link, candidates: list[Candidate]) -> None:
+    def __init__(self, link: UnitLink, candidates: list[Candidate]) -> None:
         super().__init__()
         self._link = link
         self._candidates = candidates
@@ -246,13 +246,13 @@ class Stages:
         """The assignment's score, lower is better: (the slowest PNode's time with the penalty for cuts, the total time)."""
         return cost_of(self.spent, self.cuts, sum(1 for members in self.members if members))
 
-    def predicted(self) -> dict[PeerId, Stage]:
+    def predicted(self) -> dict[PeerId, StageTime]:
         """Predicted times of the PNodes that host something."""
         found = {}
         for host in self.hosts:
             if self.members[host]:
                 compute = sum(self.compute(unit, host) for unit in self.members[host])
-                found[self.candidates[host].peer] = Stage(
+                found[self.candidates[host].peer] = StageTime(
                     compute_s=compute / 1e12, links_s=(self.spent[host] - compute) / 1e12
                 )
         return found
@@ -262,7 +262,7 @@ class Stages:
         return {self.assignment[other] for other in (unit, *self.units[unit].links)} - {-1}
 
 
-def predicted(problem: Problem, spots: Mapping[VNodeId, PeerId]) -> dict[PeerId, Stage]:
+def predicted(problem: Problem, spots: Mapping[VNodeId, PeerId]) -> dict[PeerId, StageTime]:
     """Predicted times of any given placement, for the problem's candidates that host something, in their order."""
     units, candidates = units_of(problem, [1])[1], list(problem.candidates)
     here = {c.peer: h for h, c in enumerate(candidates)}

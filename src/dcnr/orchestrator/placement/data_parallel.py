@@ -34,7 +34,7 @@ _MICROBATCHES_MOST = 1 << 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Costs:
+class ModelCosts:
     """Work and traffic of data-parallel training for one model. Work is in GFLOP at the speed that a PNode announces."""
 
     values: int
@@ -60,14 +60,14 @@ class Costs:
         return shards.sum_bytes(self.values, self.bits, microbatches) if microbatches else 0
 
 
-def costs_of(problem: Problem) -> Costs:
+def costs_of(problem: Problem) -> ModelCosts:
     values = shards.trained_values(problem.network)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
-    return Costs(values=values, bits=problem.gradient_bits, microbatch_gflop=gflop)
+    return ModelCosts(values=values, bits=problem.gradient_bits, microbatch_gflop=gflop)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shared:
+class StepEstimate:
     """Predictions for one data-parallel step. ``microbatches``: how many each PNode computes, the updaters first."""
 
     microbatches: dict[PeerId, int]
@@ -88,12 +88,12 @@ class Shared:
         return max(self.compute_s, self.exchange_s)
 
 
-class Sharing:
+class StepEstimator:
     """Predicts data-parallel steps on the given ``updaters`` and the trusted candidates that could contribute."""
 
     def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
         self._costs = costs_of(problem)
-        self._slices = shards.shard_count(self._costs.values, LIMITS.shard_values)
+        self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
         here = {one.peer: one for one in problem.candidates}
         need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
         others = (
@@ -107,14 +107,14 @@ class Sharing:
         self._updaters = len(updaters)
         self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
 
-    def step(self, microbatches: int) -> Shared:
+    def step(self, microbatches: int) -> StepEstimate:
         """Predicts a step on the number of PNodes that makes it fastest."""
         counts, most = [1], min(len(self._pnodes), microbatches)
         while counts[-1] < most:
             counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
         return min((self.step_with(count, microbatches) for count in counts), key=lambda found: found.step_s)
 
-    def step_with(self, count: int, microbatches: int) -> Shared:
+    def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
         costs, pnodes = self._costs, self._pnodes[:count]
         speeds = [max(one.gflops, SLOWEST_GFLOPS) for one in pnodes]
@@ -133,12 +133,12 @@ class Sharing:
             left -= shares[-1]
         updaters = pnodes[: self._updaters]
         few = len(pnodes) <= LIMITS.direct_senders_most
-        sums_s, sums_bytes = (self._direct if few else self._added)(pnodes, shares)
-        update_s, update_bytes = self._spread(pnodes)
+        sums_s, sums_bytes = (self._direct if few else self._tree_reduction)(pnodes, shares)
+        update_s, update_bytes = self._broadcast(pnodes)
         # An updater writes its sum, reads the sums and writes the update, which others read.
         coding = 2 + (len(pnodes) if few else 1) + (len(pnodes) > len(updaters))
         homes = len(pnodes) > 1 and any(one.link_bytes_per_s < HOME_BYTES_PER_S for one in pnodes)
-        return Shared(
+        return StepEstimate(
             microbatches={one.peer: share for one, share in zip(pnodes, shares, strict=True) if share},
             compute_s=high + (costs.update_gflop + coding * costs.coding_gflop) / min(speeds[: len(updaters)]),
             exchange_s=sums_s + update_s + homes * HOME_WAITS_S,
@@ -151,36 +151,36 @@ class Sharing:
         sums = [self._costs.sum_bytes(share) for share in shares]
         sent = [size * (len(updaters) - (one in updaters)) for one, size in zip(pnodes, sums, strict=True)]
         sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
-        receiving_s = max((sum(sums) - own) / _down(one) for one, own in zip(updaters, sums, strict=False))
+        receiving_s = max((sum(sums) - own) / _download_speed(one) for one, own in zip(updaters, sums, strict=False))
         return max(sending_s, receiving_s), sum(sent)
 
-    def _added(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
+    def _tree_reduction(self, pnodes: Sequence[Candidate], shares: Sequence[int]) -> tuple[float, float]:
         """Seconds and total bytes of the tree reduction: reducers add each shard within groups, then the groups' totals, and so on."""
         costs, microbatches = self._costs, sum(shares)
-        up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_down, pnodes))
+        up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_download_speed, pnodes))
         groups = math.ceil(len(pnodes) / LIMITS.reducer_fan_in)
-        adders = min(len(pnodes) / groups, self._slices)
+        reducers = min(len(pnodes) / groups, self._shards)
         """Number of reducers per group."""
         # A reducer keeps its own shards.
         sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
         sending_s = max(size / one.link_bytes_per_s for one, size in zip(pnodes, sent, strict=True))
-        seconds, size = max(sending_s, sum(sent) / groups / adders / down), sum(sent)
+        seconds, size = max(sending_s, sum(sent) / groups / reducers / down), sum(sent)
         while groups > 1:
             total, above = costs.sum_bytes(microbatches // groups), math.ceil(groups / LIMITS.reducer_fan_in)
-            seconds += total / adders * max(1 / up, groups / above / down)
+            seconds += total / reducers * max(1 / up, groups / above / down)
             size += total * (groups - above)
             groups = above
         total, updaters = costs.sum_bytes(microbatches), pnodes[: self._updaters]
-        seconds += max(total * len(updaters) / adders / up, total / min(map(_down, updaters)))
+        seconds += max(total * len(updaters) / reducers / up, total / min(map(_download_speed, updaters)))
         return seconds, size + total * len(updaters) * (1 - 1 / len(pnodes))
 
-    def _spread(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
+    def _broadcast(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
         """Seconds and total bytes of broadcasting the weight delta to all PNodes."""
         size, updaters, others = self._costs.update_bytes, pnodes[: self._updaters], pnodes[self._updaters :]
         if not others:
             return 0.0, 0
         first, passing = (sum(one.link_bytes_per_s for one in some) for some in (updaters, pnodes))
-        return size / min(first, passing / len(others), *map(_down, others)), size * len(others)
+        return size / min(first, passing / len(others), *map(_download_speed, others)), size * len(others)
 
     def worthwhile(self, alone_s: float, least: int) -> int:
         """The smallest number of microbatches, ``least`` or twice, four times, ... as many, with which several PNodes are faster than
@@ -194,15 +194,15 @@ class Sharing:
         return 0
 
 
-def shared(problem: Problem, gradient_bits: int) -> Sharing | None:
+def step_estimator(problem: Problem, gradient_bits: int) -> StepEstimator | None:
     """The performance model for a problem with ``gradient_bits``; ``None`` if no PNode can update the whole model."""
     problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
     found = updated(problem, usable(problem)[0])
     if isinstance(found, str):
         return None
-    return Sharing(problem, (*dict.fromkeys(found.spots.values()), *found.standbys.values()))
+    return StepEstimator(problem, (*dict.fromkeys(found.spots.values()), *found.standbys.values()))
 
 
-def _down(one: Candidate) -> float:
+def _download_speed(one: Candidate) -> float:
     """Estimated download speed of a PNode, which only reports its upload speed."""
     return one.link_bytes_per_s * (HOME_DOWN_FACTOR if one.link_bytes_per_s < HOME_BYTES_PER_S else 1)

@@ -141,7 +141,7 @@ def training_problem(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stage:
+class StageTime:
     """Predicted seconds of a PNode per microbatch, forward and backward."""
 
     compute_s: float
@@ -159,7 +159,7 @@ class Placement:
     spots: Mapping[VNodeId, PeerId]
     window: int
     why: Mapping[VNodeId, str]
-    stages: Mapping[PeerId, Stage]
+    stages: Mapping[PeerId, StageTime]
     """Predicted times of the PNodes that host something, in the problem's order."""
     standbys: Mapping[PeerId, PeerId] = field(default_factory=dict)
     """Per host, the PNode that can take its place without a rollback: its twin or the second updater."""

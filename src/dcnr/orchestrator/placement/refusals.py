@@ -73,7 +73,7 @@ def missing_memory(problem: Problem, units: list[Unit], candidates: list[Candida
     return f"the model needs {mb(need)}, but its VNodes do not fit into the {mb(have)} that the PNodes have free"
 
 
-def spared(problem: Problem) -> str:
+def memory_saving_hint(problem: Problem) -> str:
     """A hint on how much memory ``--weight-gradients microbatch`` would save; '' = none."""
     if problem.gradient_bits:  # There is no other way for it.
         return ""

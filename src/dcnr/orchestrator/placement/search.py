@@ -26,7 +26,7 @@ from dcnr.orchestrator.placement.cost import (
     units_of,
 )
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
-from dcnr.orchestrator.placement.refusals import missing_memory, spared, usable
+from dcnr.orchestrator.placement.refusals import memory_saving_hint, missing_memory, usable
 from dcnr.orchestrator.placement.units import merged, paired
 from dcnr.session.recipe import PORTABLE
 
@@ -41,7 +41,7 @@ GOOD_ENOUGH = 1.01
 STAY_FACTOR = 1.03
 """A placement may be slower than the best one by this factor if it moves fewer VNodes."""
 _UNTRUSTED = (
-    "PNodes do not share the batch, because only untrusted PNodes or groups have room for the whole model: an operator can certify one "
+    "training is not data-parallel, because only untrusted PNodes or groups have room for the whole model: an operator can certify one "
     "(dcnr trust issue)"
 )
 
@@ -95,7 +95,7 @@ def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement 
                     return found
                 other = _finish(problem, stages, *_near_data(problem, stages, instead), trusted)
                 return found if other.window < found.window else other
-    missing = missing_memory(problem, units[1], here) + spared(problem)
+    missing = missing_memory(problem, units[1], here) + memory_saving_hint(problem)
     return f"{missing}; {unfit}" if unfit else missing
 
 
@@ -122,7 +122,7 @@ def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     if not fitting:
         if any(c.contributing_class and c.holds(problem.network, partial(updating_bytes, problem), need) for c in here):
             return _UNTRUSTED
-        reason = f"PNodes do not share the batch, because none has the {mb(need)} for the whole model"
+        reason = f"training is not data-parallel, because none has the {mb(need)} for the whole model"
         return f"{reason}; near machines can hold it as a group (dcnr join --lead)" if able else ""
     speeds = dict.fromkeys(sorted({c.contributing_class for c in fitting}), 0.0)
     for c in able:
@@ -183,13 +183,13 @@ def _assignment(problem: Problem, stages: Stages, in_pairs: bool = True) -> list
         if stages.fits(stages.hosts):
             keep()
             if few:
-                _improve(stages)
+                _local_search(stages)
                 keep()
     if len(units) <= EXACT_UNITS_MOST:
-        searched = _search(stages, min(found.values(), default=None))
+        searched = _branch_and_bound(stages, min(found.values(), default=None))
         if searched is not None:
             stages.load(searched)
-            _improve(stages)
+            _local_search(stages)
             keep()
 
     def moved(assignment: Sequence[int]) -> int:
@@ -314,7 +314,7 @@ def _spread(stages: Stages, stays: Sequence[int]) -> list[int] | None:
     return stages.assignment
 
 
-def _improve(stages: Stages) -> None:
+def _local_search(stages: Stages) -> None:
     """Local search: moves single units, and swaps pairs of units and whole stages, while the score improves."""
     units, where = range(len(stages.units)), stages.assignment
     best = stages.score()
@@ -348,7 +348,7 @@ def _improve(stages: Stages) -> None:
             gained |= attempt(dict.fromkeys(here, pair[1]) | dict.fromkeys(there, pair[0]))
 
 
-def _search(stages: Stages, known: tuple[int, int] | None) -> list[int] | None:
+def _branch_and_bound(stages: Stages, known: tuple[int, int] | None) -> list[int] | None:
     """Find an assignment that is better than ``known`` by branch and bound.
 
     Units are assigned in order. A branch ends if a stage is not faster than the best one so far, if all PNodes together could

@@ -9,7 +9,7 @@ from dcnr.ids import VNodeId
 
 
 @dataclass(slots=True, kw_only=True)
-class Link:
+class UnitLink:
     """All edges between two placement units. If the units are on different PNodes, both pay the transfer time."""
 
     unit: int
@@ -35,7 +35,7 @@ class Unit:
     """Memory that the unit always needs, without the buffers of its links."""
     transient_bytes: int
     """Memory while a task runs. Only the largest one of the units on a PNode counts."""
-    links: dict[int, Link] = field(default_factory=dict)
+    links: dict[int, UnitLink] = field(default_factory=dict)
     """The unit's links, by the index of the other unit."""
 
 
@@ -59,12 +59,12 @@ def merged(units: Sequence[Unit], part_of: Sequence[int]) -> list[Unit]:
 
 
 def _merge(parts: Sequence[Unit], whole: int, part_of: Sequence[int]) -> Unit:
-    links: dict[int, Link] = {}
+    links: dict[int, UnitLink] = {}
     for part in parts:
         for link in part.links.values():
             other = part_of[link.unit]
             if other != whole:
-                total = links.setdefault(other, Link(unit=other))
+                total = links.setdefault(other, UnitLink(unit=other))
                 total.frames += link.frames
                 total.bytes += link.bytes
                 total.kept_bytes += link.kept_bytes

@@ -46,7 +46,7 @@ from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.releases import StoredReleases
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import ENDED, Phase
-from dcnr.orchestrator.session_log import add_up, read_entries
+from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import Targets, load_targets
 from dcnr.protocol import messages as m
 from dcnr.session import dataset
@@ -82,14 +82,14 @@ class Clients:
         self.releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
-        self._initial: dict[tuple[NetworkId, str], Owner] = {}
+        self._stand_ins: dict[tuple[NetworkId, str], Owner] = {}
         """Stand-in owners for weights without a session, by (model, release id); release '' = the model's initial weights."""
 
     async def _owned(self, name: str) -> Owner:
         """A session that is owned here or has no owner. Raises :class:`NotOwner`, which tells the client who owns it."""
         owner = await self._sessions.fresh(await self._sessions.find_new(name, self._sessions.find))
         if owner.phase is Phase.FOLLOWED:
-            peer, addresses = self._whose(owner)
+            peer, addresses = self._owner_address(owner)
             where = f" at {', '.join(addresses)}" if addresses else ", which has not been seen recently"
             raise NotOwner(f"session {owner.id} is owned by orchestrator {peer}{where}")
         if owner.log.closed:
@@ -109,12 +109,12 @@ class Clients:
             except NoAnswer:  # Another orchestrator has written to the log meanwhile.
                 name = (await self._sessions.newest(owner)).id
 
-    def _whose(self, owner: Owner) -> tuple[PeerId, tuple[str, ...]]:
+    def _owner_address(self, owner: Owner) -> tuple[PeerId, tuple[str, ...]]:
         peer = owner.state.owner.peer if owner.state.owner is not None else PeerId("")
         return peer, self._leases.addresses(peer)
 
     def _info(self, owner: Owner) -> m.SessionInfo:
-        peer, addresses = self._whose(owner)
+        peer, addresses = self._owner_address(owner)
         state = owner.state
         return m.SessionInfo(
             session=owner.id,
@@ -173,7 +173,7 @@ class Clients:
             case m.CreateNetwork():
                 return await self._create_network(request, message)
             case m.ListNetworks():
-                await self._soon(sessions.look_for(""))
+                await self._wait_briefly(sessions.look_for(""))
                 return m.NetworkList(networks=tuple(self._network_info(n) for n in sessions.networks.values()))
             case m.GetNetwork(network=name):
                 network = await sessions.find_new(name, sessions.find_network)
@@ -182,11 +182,11 @@ class Clients:
                 await sessions.all_fresh()
                 return await self._creation.create(request, message)
             case m.SessionQuery(session=""):
-                await self._soon(sessions.all_fresh())
-                await self._learn_names()
+                await self._wait_briefly(sessions.all_fresh())
+                await self._read_missing_releases()
                 return m.SessionList(sessions=tuple(self._info(owner) for owner in sessions.oldest_first()))
             case m.SessionQuery(session=name):
-                await self._learn_names()
+                await self._read_missing_releases()
                 owner = await sessions.fresh(await sessions.find_new(name, sessions.find))
                 return m.SessionList(sessions=() if owner.phase is Phase.DELETED else (self._info(owner),))
             case m.ControlSession(session=name):
@@ -221,7 +221,7 @@ class Clients:
                 await sessions.all_fresh()
                 self._serving.generate(request, message, await self._weights_of(target, self._trained))
             case m.FollowReplicas():
-                await self._models.follow(request, message, self._answering)
+                await self._models.follow(request, message, self._weights_to_serve)
             case m.Forward(target=target):
                 await sessions.all_fresh()
                 self._serving.forward(request, message, await self._weights_of(target, self._served))
@@ -229,10 +229,10 @@ class Clients:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
         return None
 
-    async def _learn_names(self) -> None:
+    async def _read_missing_releases(self) -> None:
         """Read the releases if a session began with one that is not known yet, as after a restart."""
         if self.releases.lacks_bases():
-            await self._soon(self.releases.fresh())
+            await self._wait_briefly(self.releases.fresh())
 
     async def _weights_of(self, target: str, find: Callable[[str], Owner]) -> Owner:
         """The session that ``find`` returns for ``target``, or else the stand-in owner of the release with that name."""
@@ -244,7 +244,7 @@ class Clients:
                 raise
             return self._without_session(await self.releases.network(release), release)
 
-    async def _answering(self, target: str, precision: str) -> Weights:
+    async def _weights_to_serve(self, target: str, precision: str) -> Weights:
         """Resolves a release, session or model name to the newest weights that inference replicas can load."""
         await self.releases.fresh()
         release = self.releases.named(target)
@@ -256,7 +256,7 @@ class Clients:
             if not owner.state.commits:  # Clients would wait for what is only unavailable.
                 raise NotFound(f"session {owner.id[:12]} has no checkpoint yet")
         if reason := why_no_kv_cache(owner.served):
-            raise NotInThisVersion(f"model {owner.record.network_name!r} cannot answer questions: {reason}")
+            raise NotInThisVersion(f"model {owner.record.network_name!r} cannot serve inference requests: {reason}")
         await owner.commits.load()
         found = [
             (commit.step, owner.commits.manifests.get(commit.manifest))
@@ -282,7 +282,7 @@ class Clients:
         await self._sessions.all_fresh()
         return await self._sessions.find_new(name, self._sessions.find)
 
-    def _soon(self, work: Flow[None]) -> Asked[None]:
+    def _wait_briefly(self, work: Flow[None]) -> Asked[None]:
         """Wait for the end of ``work``, or until a client should have an answer. The work continues in any case."""
 
         def ask(then: Callable[[None], None]) -> None:
@@ -301,7 +301,7 @@ class Clients:
         check_charter(self._effects, network.id)
         check_limit(self._effects, "parameters", network.parameter_count)
         if network.id not in self._sessions.networks:
-            await self._soon(self.releases.fresh())
+            await self._wait_briefly(self.releases.fresh())
             self.releases.check_name(network.definition.name)
         key = definition_key(network.id)
 
@@ -342,7 +342,7 @@ class Clients:
 
     def _served(self, target: str) -> Owner:
         """Finds a session by id, or a model's newest session with a commit, else its newest session, else its initial weights."""
-        if initial := [owner for owner in self._initial.values() if owner.id == target]:
+        if initial := [owner for owner in self._stand_ins.values() if owner.id == target]:
             return initial[0]
         try:
             return self._sessions.find(target)
@@ -356,7 +356,7 @@ class Clients:
     def _without_session(self, network: Network, release: Release | None = None) -> Owner:
         """A stand-in owner through which the weights of a release, or a model's initial weights, are served."""
         key = (network.id, "" if release is None else release.id)
-        if (known := self._initial.get(key)) is not None:
+        if (known := self._stand_ins.get(key)) is not None:
             return known
         run = network if release is None else rewritten(network, release.rewrites)
         catalogue, node_types = recorded((network, run))
@@ -395,7 +395,7 @@ class Clients:
         )
         if manifest is not None:
             initial.commits.initial = initial.commits.manifests[manifest.sha256] = manifest
-        self._initial[key] = initial
+        self._stand_ins[key] = initial
         return initial
 
     # --- sessions -------------------------------------------------------------------------------------------
@@ -414,7 +414,7 @@ class Clients:
                 await self._resume(owner, _extension(owner, message))
             case "delete":
                 await owner.control.delete()
-                await self._soon(self._sessions.remove(owner))
+                await self._wait_briefly(self._sessions.remove(owner))
             case action:
                 raise UsageError(f"unknown action {action!r}: expected stop, suspend, resume, extend or delete")
         self._effects.respond(request, m.Controlled(session=owner.id, state=owner.status))
@@ -461,7 +461,7 @@ class Clients:
         """A session's record and complete log, with access tokens, so that a client can verify or load it."""
         found = await read_entries(self._effects, owner.id, 1)
         try:
-            commits = add_up(found).commits
+            commits = replay(found).commits
         except ProtocolError as error:
             raise StoreError(f"session {owner.id}: {error}") from error
         return m.SessionFiles(

@@ -24,8 +24,8 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation_schedule import OnEvaluated
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.requests.naming import PREFIX_LEAST, find_id, imported_model_names
-from dcnr.orchestrator.series import Series
 from dcnr.orchestrator.session.owner import Owner
+from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import TokenizerRef, tokenizer_key
 from dcnr.session.events import Evaluated
@@ -53,7 +53,7 @@ LOSS_UNIT = 0.001
 """Unit of the charter's limit on the validation loss. PNodes of different numeric classes differ by less."""
 
 
-class Evaluate(Protocol):
+class EvaluateByOperator(Protocol):
     """Callback that evaluates a checkpoint on the PNodes of one operator."""
 
     def __call__(self, owner: Owner, base: Base, most_rows: int, then: OnEvaluated, *, operator: str) -> None: ...
@@ -63,7 +63,7 @@ class StoredReleases:
     """The releases of the store, as read from their shared log, and the handlers of requests about them."""
 
     def __init__(
-        self, effects: Effects, sessions: Sessions, evaluate: Evaluate, answers_with: Callable[[str], bool]
+        self, effects: Effects, sessions: Sessions, evaluate: EvaluateByOperator, answers_with: Callable[[str], bool]
     ) -> None:
         """``answers_with`` tells whether the release with an id is being served for inference."""
         self._evaluate = evaluate
@@ -71,7 +71,7 @@ class StoredReleases:
         self._effects = effects
         self._sessions = sessions
         self._state = Releases()
-        self._series = Series(effects, entry_key, self._state.take)
+        self._shared_log = SharedLog(effects, entry_key, self._state.take)
         self._described: dict[str, Release] = {}
         self._unreadable: set[str] = set()
         """Ids of the releases that were already reported as unreadable."""
@@ -82,7 +82,7 @@ class StoredReleases:
 
     async def fresh(self) -> None:
         """Catches up with the release log, to which other orchestrators write too."""
-        await self._series.read()
+        await self._shared_log.read()
         await self._describe(self._state.known)
 
     async def _describe(self, ids: Iterable[str]) -> None:
@@ -194,7 +194,7 @@ class StoredReleases:
                 return m.ReleasePrepared(token="")
             case m.PrepareRelease(name=name, network=network):
                 await self._check_new(name, network)
-                self._busy()
+                self._postpone_deletion()
                 return m.ReleasePrepared(token=self._effects.token(UPLOAD))
             case m.CreateRelease(description=description):
                 return await self._create(request, description)
@@ -220,9 +220,9 @@ class StoredReleases:
         """Raises :class:`DCNRError` if there cannot be one more release, or none with this name. A release of ``network`` may have it."""
         check_release_name(name)
         sessions = self._sessions
-        there = next((release for release in self._all.values() if release.name == name), None)
+        existing = next((release for release in self._all.values() if release.name == name), None)
         taken = ""
-        if there is not None and there.network != network:
+        if existing is not None and existing.network != network:
             taken = "the name of another release"
         elif any(name == one.definition.name for one in sessions.networks.values()):
             taken = "the name of a model"
@@ -232,7 +232,7 @@ class StoredReleases:
             taken = "the beginning of an id"
         if taken:
             raise UsageError(f"name: {name!r} is {taken}, choose another one", argument="name")
-        if there is None:
+        if existing is None:
             check_limit(self._effects, "releases", 1 + len(self._state.known))
 
     async def _create(self, request: int, description: bytes) -> m.ReleaseProgress:
@@ -245,13 +245,13 @@ class StoredReleases:
             raise InvalidData("origin: releases of sessions are made by promoting them")
         network = await self._check_new(release.name, release.network, release.dataset)
         stateful = {v for v, info in rewritten(network, release.rewrites).vnodes.items() if info.parameters}
-        if strange := sorted(stateful ^ release.weights.keys()):
-            what = "has no weights" if strange[0] in stateful else "is not a VNode with weights"
-            raise InvalidData(f"release {release.name!r}: {strange[0]!r} {what}")
+        if mismatched := sorted(stateful ^ release.weights.keys()):
+            what = "has no weights" if mismatched[0] in stateful else "is not a VNode with weights"
+            raise InvalidData(f"release {release.name!r}: {mismatched[0]!r} {what}")
         await self._check_objects(request, release)
         if await self._add(release):
             await self._check_objects(request, release)
-        return self._made(release)
+        return self._final_progress(release)
 
     async def _check_objects(self, request: int, release: Release) -> None:
         """Verifies the hashes of a release's uploaded objects. Raises :class:`CorruptObject`."""
@@ -263,17 +263,17 @@ class StoredReleases:
             if damaged := await self._effects.damaged((key,)):
                 raise CorruptObject(f"{key} is not as it was sent ({damaged[key]}): add the release again")
             done += size_bytes
-            self._tell(request, done, release.size_bytes)
+            self._report_progress(request, done, release.size_bytes)
 
-    def _busy(self) -> None:
+    def _postpone_deletion(self) -> None:
         """Postpones the deletion of weights until the next object of a release can have arrived: each is uploaded with its own token."""
         self._busy_until = Instant(self._effects.awake + self._effects.limits.token_ttl_s)
 
-    def _tell(self, request: int, done: int, size: int) -> None:
-        self._busy()
+    def _report_progress(self, request: int, done: int, size: int) -> None:
+        self._postpone_deletion()
         self._effects.respond(request, m.ReleaseProgress(done_bytes=done, size_bytes=size), last=False)
 
-    def _made(self, release: Release) -> m.ReleaseProgress:
+    def _final_progress(self, release: Release) -> m.ReleaseProgress:
         size = release.size_bytes
         return m.ReleaseProgress(done_bytes=size, size_bytes=size, releases=(self._entry(release.id),))
 
@@ -293,19 +293,19 @@ class StoredReleases:
 
     async def _append(self, do: str, **values: Any) -> bool:
         """Appends an entry to the release log; ``False`` = another orchestrator won the race, and its entry was applied instead."""
-        return await self._series.append(json_bytes({"do": do, **values}))
+        return await self._shared_log.append(json_bytes({"do": do, **values}))
 
     # --- promoting ------------------------------------------------------------------------------------------
 
     async def promote(self, request: int, step: int, name: str, owner: Owner) -> m.ReleaseProgress:
         """Make a release of a session's checkpoint, and the current one of its model."""
         await self.fresh()
-        there = next((release for release in self._all.values() if release.name == name), None)
-        if there is None or (there.origin.get("session"), there.origin.get("step")) != (owner.id, step):
+        existing = next((release for release in self._all.values() if release.name == name), None)
+        if existing is None or (existing.origin.get("session"), existing.origin.get("step")) != (owner.id, step):
             self.check_name(name)
             await self._check_new(name, owner.written.id, owner.record.dataset)
-            there = await self._copied(request, owner, step, name)
-        return await self._promote(there)
+            existing = await self._copy_checkpoint(request, owner, step, name)
+        return await self._promote(existing)
 
     def _check_promotable(self, release: Release) -> None:
         """Raises :class:`Refused` if the charter does not allow the release to become a current one."""
@@ -328,9 +328,9 @@ class StoredReleases:
             await self._append("promote", release=release.id, model=model)
         promoted = {"release": release.name, "model": model}
         self._effects.emit("release_promoted", None, with_model_name(promoted, self._model_of(release.id)))
-        return self._made(release)
+        return self._final_progress(release)
 
-    async def _copied(self, request: int, owner: Owner, step: int, name: str) -> Release:
+    async def _copy_checkpoint(self, request: int, owner: Owner, step: int, name: str) -> Release:
         """A new release with the weights of a checkpoint. Raises :class:`UsageError` and :class:`Unavailable`."""
         commit = next((commit for commit in owner.state.commits if commit.step == step), None)
         if commit is None or commit.manifest is None:
@@ -368,10 +368,10 @@ class StoredReleases:
                 return units
             else:
                 losses.append(found.loss)
-        told = "; ".join((*(f"found a loss of {loss:.4f}" for loss in losses), *reasons)) or "there are none"
+        details = "; ".join((*(f"found a loss of {loss:.4f}" for loss in losses), *reasons)) or "there are none"
         raise Refused(
             "the charter limits the validation loss, which counts when PNodes of two trusted operators have computed the same one: "
-            f"{told}"
+            f"{details}"
         )
 
     def _evaluated(self, owner: Owner, commit: Base, operator: str) -> Asked[Evaluated | str]:
@@ -386,7 +386,7 @@ class StoredReleases:
         if manifest is None:
             raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id} cannot be read")
         size, done = sum(state.size_bytes for state in manifest.states.values()), 0
-        self._tell(request, done, size)
+        self._report_progress(request, done, size)
         weights: dict[VNodeId, WeightsObject] = {}
         for vnode, state in manifest.states.items():
             found = await self._effects.weights_of(object_key(owner.id, state.sha256))
@@ -394,7 +394,7 @@ class StoredReleases:
                 raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {found.damaged}")
             weights[vnode] = WeightsObject(sha256=found.sha256, size_bytes=found.size_bytes)
             done += state.size_bytes
-            self._tell(request, done, size)
+            self._report_progress(request, done, size)
         return weights
 
     async def _of_session(
@@ -504,7 +504,7 @@ class StoredReleases:
                 several = "s" * (len(users) > 1)
                 raise Refused(f"release {name!r} is in use: session{several} {', '.join(users)} began with it")
             if self._answers_with(id):
-                raise Refused(f"release {name!r} is in use: it answers questions")
+                raise Refused(f"release {name!r} is in use: it serves inference requests")
             for model, releases in self._state.promoted.items():
                 if releases[-1] == id:
                     shown = self._model_of(id) or model

@@ -15,7 +15,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.save_interval import SaveInterval
-from dcnr.orchestrator.steps.snapshots import Snapshot, SnapshotOwner, Snapshots
+from dcnr.orchestrator.steps.snapshots import PendingSnapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Base, Kind
@@ -23,7 +23,7 @@ from dcnr.session.tokens import writing
 
 
 @dataclass(slots=True, kw_only=True)
-class Checkpoint(Snapshot):
+class Checkpoint(PendingSnapshot):
     committing: bool = False
     tokens_at: dict[PeerId, Instant] = field(default_factory=dict)
     """When each host last got an upload token."""

@@ -20,14 +20,14 @@ from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.save_interval import SaveInterval
-from dcnr.orchestrator.steps.snapshots import Snapshot, SnapshotOwner, Snapshots
+from dcnr.orchestrator.steps.snapshots import PendingSnapshot, SnapshotOwner, Snapshots
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState
 from dcnr.session.log import PLACING, Base, Keeper
 
 
 @dataclass(slots=True, kw_only=True)
-class PeerSnapshot(Snapshot):
+class PeerSnapshot(PendingSnapshot):
     """A peer snapshot in progress."""
 
     keepers: dict[VNodeId, tuple[m.Neighbour, ...]]

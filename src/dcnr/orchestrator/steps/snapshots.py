@@ -54,7 +54,7 @@ class SnapshotOwner(Protocol):
 
 
 @dataclass(slots=True, kw_only=True)
-class Snapshot:
+class PendingSnapshot:
     step: int
     waiting: set[PeerId]
     """Hosts that have not acknowledged ``SnapshotAt``."""
@@ -64,7 +64,7 @@ class Snapshot:
     """When the snapshot's step was done; infinite until then."""
 
 
-S = TypeVar("S", bound=Snapshot)
+S = TypeVar("S", bound=PendingSnapshot)
 
 
 class Snapshots(ABC, Generic[S]):

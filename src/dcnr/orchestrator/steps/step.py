@@ -255,10 +255,10 @@ class StepMachine:
         complete = known is not None and len(known.losses) == len(self._weights) * self.recipe.microbatches
         return self._total(known) if known is not None and complete else None
 
-    def loss_of(self, step: int, said: Iterable[Loss]) -> float | None:
+    def loss_of(self, step: int, reported: Iterable[Loss]) -> float | None:
         """The loss of a step, from the reported losses of its microbatches. ``None`` = some are missing."""
         whole = _StepReports()
-        for loss in said:
+        for loss in reported:
             if loss.step == step and loss.vnode in self._costs:
                 whole.losses[(self._costs[loss.vnode][0], loss.microbatch)] = loss.loss
         wanted = len(self._weights) * self.recipe.microbatches

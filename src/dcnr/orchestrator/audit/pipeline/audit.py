@@ -88,7 +88,7 @@ class Interval:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Receiver:
+class TensorReceiver:
     """The PNode that has received a tensor from the audited one, for an audit across numeric classes."""
 
     host: m.Neighbour
@@ -117,7 +117,7 @@ class Audit:
     """How long the session has needed for these steps, by the clock of its owner. The audited PNode cannot shorten it."""
     draws: Sequence[Draw]
     outcomes: list[AuditorOutcome] = field(default_factory=list)
-    across: Mapping[Way, Receiver] | None = None
+    across: Mapping[Way, TensorReceiver] | None = None
     """The receivers of what the host has sent, if no PNode of its numeric class can audit it."""
     obstacle: str = ""
     """Why the audit has no result (:data:`dcnr.trust.verdict.OBSTACLES`); '' = it has one, or the session has ended."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.audit.context import Context
-from dcnr.orchestrator.audit.findings import Findings
+from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
-from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
+from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
@@ -34,8 +34,8 @@ class Audits:
         self._auditors = context.auditors
         self._log = context.log
         self._session = context.session
-        self._checks = Checks(context)
-        self._findings = Findings(context)
+        self._checks = ReceiptChecks(context)
+        self._findings = AuditFindings(context)
         self._intervals = intervals = Intervals(context, self._checks, self._audit_next)
         self._verdicts = Verdicts(context, lambda: intervals.ended)
         self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
@@ -101,7 +101,7 @@ class Audits:
             for stored in self._intervals.stored_before(peer, message.step):
                 self.contradicts(peer, stored)
             self._audit_next()
-            self._disagreements.look_again()
+            self._disagreements.wake_up()
         return account
 
     def late_receipt(self, peer: PeerId, message: m.Receipt) -> None:
@@ -178,7 +178,7 @@ class Audits:
             while audits and (interval.reporter is None or interval.wrong is None):
                 audit = audits.pop()
                 self._decided(audit, await self._verdicts.of_host(audit))
-        self._over(interval, signed)
+        self._settle(interval, signed)
 
     def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
         """Parses and checks the receipts of each host. Hosts whose receipts are invalid are left out."""
@@ -283,11 +283,11 @@ class Audits:
             self._findings.unproven.setdefault(peer, interval.first)
 
     def _wrong(self, interval: Interval, found: Wrong) -> None:
-        """Report it when the interval is over, so that its audits are not stopped."""
+        """Notes an interval's first wrong result. It is acted on when the interval is settled, so that the other audits finish."""
         interval.wrong = interval.wrong or found
 
-    def _over(self, interval: Interval, signed: IntervalReceipts) -> None:
-        """The interval is settled."""
+    def _settle(self, interval: Interval, signed: IntervalReceipts) -> None:
+        """Settles an audited interval: records the work in the ledger, acts on a wrong result, and starts the next interval."""
         intervals, confirms = self._intervals, interval.reporter is not None
         intervals.current = None
         self._auditors.draws.over(signed, interval.answers)

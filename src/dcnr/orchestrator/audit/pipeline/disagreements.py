@@ -9,10 +9,10 @@ from dcnr.flow import Asked
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import Context
-from dcnr.orchestrator.audit.findings import Findings
+from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Interval, Wrong
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
-from dcnr.orchestrator.audit.pipeline.receipt_checks import Checks
+from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.trust.intervals import contradictions, first_difference
 from dcnr.trust.receipts import Account, ways
@@ -26,7 +26,7 @@ class Disagreements:
     """Finds out whether a host or its twin is wrong, when they have signed different results of a step."""
 
     def __init__(
-        self, context: Context, checks: Checks, findings: Findings, intervals: Intervals, verdicts: Verdicts
+        self, context: Context, checks: ReceiptChecks, findings: AuditFindings, intervals: Intervals, verdicts: Verdicts
     ) -> None:
         self._context = context
         self._effects = context.effects
@@ -43,9 +43,9 @@ class Disagreements:
     def end(self) -> None:
         """Abandons the pending decision, because the placement has ended."""
         self._placement += 1
-        self.look_again()
+        self.wake_up()
 
-    def look_again(self) -> None:
+    def wake_up(self) -> None:
         """Wakes the pending decision, because a receipt has arrived or the deadline for receipts has passed."""
         wake, self._wake = self._wake, _nothing
         wake(None)
@@ -57,7 +57,7 @@ class Disagreements:
         """Decides a disagreement about ``step``. Returns the twin, if it is wrong and the session continues without it, or :data:`RETURNS`.
         ``patience_s``: how long other hosts may take to sign what they have sent to the two."""
         placement, until = self._placement, Instant(self._effects.awake + patience_s)
-        self._effects.after(patience_s, self.look_again)
+        self._effects.after(patience_s, self.wake_up)
         while placement == self._placement:
             decision = await self._decide(host, twin, step, is_last=self._effects.reached(until))
             if decision is not None:

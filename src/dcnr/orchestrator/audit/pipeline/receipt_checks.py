@@ -14,7 +14,7 @@ from dcnr.session.recipe import step_loss
 from dcnr.trust.receipts import Account, ways
 
 
-class Checks:
+class ReceiptChecks:
     """Checks a session's receipts against its record, model, log, and the hosts' own reports."""
 
     def __init__(self, context: Context) -> None:

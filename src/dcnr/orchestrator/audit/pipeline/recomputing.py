@@ -64,7 +64,7 @@ class Recomputation:
         self._outcome: AuditorOutcome | None = None
         self._began_at = self._heard_at = effects.awake
         effects.send(auditor, self._ticket())
-        self._watch()
+        self._check_timeout()
 
     def _ticket(self) -> m.Tickets:
         """The audited PNode's ticket, rewritten for the auditor. The other hosts' names only serve to partition the model as before."""
@@ -90,7 +90,7 @@ class Recomputation:
             batched=False,
         )
 
-    def _watch(self) -> None:
+    def _check_timeout(self) -> None:
         """Give up an auditor that is silent, or much slower than the audited PNode was."""
         if self._over:
             return
@@ -105,7 +105,7 @@ class Recomputation:
             )
             self._end(AuditorOutcome(auditor=self.auditor, reason=reason, late=True))
         else:
-            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._watch)
+            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._check_timeout)
 
     @property
     def session(self) -> SessionId:

@@ -20,7 +20,7 @@ from dcnr.trust.tolerance import SKETCH
 from dcnr.trust.verdict import AuditorOutcome
 
 
-class Comparison(Recomputation):
+class ToleranceCheck(Recomputation):
     """A recomputation on another numeric class, which compares tensors within a tolerance instead of comparing hashes."""
 
     def __init__(

@@ -8,9 +8,9 @@ from functools import partial
 from math import isfinite
 
 from dcnr.ids import PeerId
-from dcnr.orchestrator.audit.auditors import LATE_MOST, Wanted
+from dcnr.orchestrator.audit.auditors import LATE_MOST, AuditorQuery
 from dcnr.orchestrator.audit.context import Context
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Receiver
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, TensorReceiver
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
@@ -72,16 +72,16 @@ class Verdicts:
             disagree = any(outcome.accounts for outcome in outcomes)
             # Only trusted PNodes can decide whether a host lies or withholds.
             decides = disagree or any(outcome.withheld or outcome.late for outcome in outcomes)
-            wanted = self._wanted(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
+            query = self._query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
             if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
-                return self._undecided(audit, wanted)
+                return self._undecided(audit, query)
             doubted = max((first_difference(audit.accounts, outcome.accounts) for outcome in outcomes), default=0)
-            if await auditors.ask(audit, wanted, self._context.opens, doubted, self._ended):
+            if await auditors.ask(audit, query, self._context.opens, doubted, self._ended):
                 continue
             if self._ended():
                 return UNAUDITED
             if disagree or audit.across is not None or not (receivers := self._receivers_of(audit.interval, peer)):
-                return self._undecided(audit, wanted)
+                return self._undecided(audit, query)
             audit.across = receivers
         return result
 
@@ -92,7 +92,7 @@ class Verdicts:
         the PNode that is wrong and the auditor that found it, or two empty ids if nobody could decide."""
         doubted = audit.interval.kept.step
         while await self._auditors.ask(
-            audit, self._wanted(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
+            audit, self._query(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
         ):
             found = audit.outcomes[-1]
             if is_pointless():
@@ -102,19 +102,19 @@ class Verdicts:
                     return wrong.auditor, found.auditor
         return PeerId(""), PeerId("")
 
-    def _wanted(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> Wanted:
+    def _query(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> AuditorQuery:
         peer = audit.host.peer
-        return Wanted(
+        return AuditorQuery(
             session=self._context.id,
             numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
-            not_these=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),
+            excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes)),
             trusted=trusted,
             decides=decides,
             across=audit.across is not None,
         )
 
-    def _undecided(self, audit: Audit, wanted: Wanted) -> str:
+    def _undecided(self, audit: Audit, query: AuditorQuery) -> str:
         """Ends an audit without a result, because no further auditor is available, and records the obstacle."""
         peer, outcomes = audit.host.peer, audit.outcomes
         computed = [outcome.auditor for outcome in outcomes if outcome.accounts]
@@ -129,10 +129,10 @@ class Verdicts:
         elif outcomes:
             audit.obstacle = GONE if any(outcome.gone for outcome in outcomes) else UNDECIDED
         else:
-            audit.obstacle = BUSY if self._auditors.has(wanted) else NOBODY
+            audit.obstacle = BUSY if self._auditors.has(query) else NOBODY
         return UNAUDITED
 
-    def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, Receiver]:
+    def _receivers_of(self, interval: Interval, peer: PeerId) -> dict[Way, TensorReceiver]:
         """The receivers of a host's output tensors, for those tensors that can be compared across numeric classes."""
         segments = self._context.segments(interval.state)
         ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
@@ -144,5 +144,5 @@ class Verdicts:
             for way in sent:
                 limit = partial(tolerance, self._context.network, segment, way[1])
                 if ends[way] != peer and isfinite(limit(1.0)):
-                    found[way] = Receiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
+                    found[way] = TensorReceiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
         return found

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dcnr.orchestrator.effects import Effects
 
 
-class Series:
+class SharedLog:
     """Consecutively numbered store objects, to which several orchestrators append. ``take`` is called once with each, in order."""
 
     def __init__(
@@ -26,16 +26,16 @@ class Series:
             data = await self._effects.read(self._key(number))
             if data is None:
                 return
-            self._took(number, data)
+            self._apply(number, data)
 
     async def append(self, data: bytes) -> bool:
         """Creates the next object; ``False`` = another orchestrator won the race, and its object was applied instead."""
         number = self.known + 1
         found = await self._effects.write(self._key(number), data)
-        self._took(number, data if found is None else found)
+        self._apply(number, data if found is None else found)
         return found in (None, data)
 
-    def _took(self, number: int, data: bytes) -> None:
+    def _apply(self, number: int, data: bytes) -> None:
         if number > self.known:  # Otherwise it was read and written at the same time.
             self.known = number
             self._take(data)
