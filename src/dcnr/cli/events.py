@@ -36,17 +36,8 @@ def events(
             data = json_module.loads(record.data)
             level, text = explain(record.kind, record.data)
             if json:
-                print_json(
-                    {
-                        "sequence": record.sequence,
-                        "unix_s": record.unix_s,
-                        "kind": record.kind,
-                        "session": record.session,
-                        "data": data,
-                        "level": level,
-                        "text": text,
-                    }
-                )
+                header = {key: getattr(record, key) for key in ("sequence", "unix_s", "kind", "session")}
+                print_json({**header, "data": data, "level": level, "text": text})
                 continue
             clock = time.strftime("%H:%M:%S", time.localtime(record.unix_s))
             fields = in_short(data) if Verbose.on or not text else lines.named(text)

@@ -104,17 +104,11 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     if not invites:
         warn("There is no invite yet: `dcnr invite` makes one.")
         return
-    print_table(
-        ("id", "machines", "valid"),
-        (
-            (
-                one.invite,
-                f"{one.joined} of {one.uses}",
-                _state(one, known.unix_s) or f"until {moment(one.until_unix_s)}",
-            )
-            for one in invites
-        ),
+    rows = (
+        (one.invite, f"{one.joined} of {one.uses}", _state(one, known.unix_s) or f"until {moment(one.until_unix_s)}")
+        for one in invites
     )
+    print_table(("id", "machines", "valid"), rows)
 
 
 @app.command("show")

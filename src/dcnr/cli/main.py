@@ -127,10 +127,7 @@ def top(
         bool, typer.Option("--debug", envvar="DCNR_DEBUG", help="Print a traceback when a command fails.")
     ] = False,
     verbose: Annotated[
-        bool,
-        typer.Option(
-            "--verbose", envvar="DCNR_VERBOSE", help="Also print the details that a report of a problem needs."
-        ),
+        bool, typer.Option("--verbose", envvar="DCNR_VERBOSE", help="Also print the details that a bug report needs.")
     ] = False,
     version: Annotated[
         bool,

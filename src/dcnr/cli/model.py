@@ -90,15 +90,8 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
     with open_client(network) as net:
         infos, releases = net.networks(), net.releases()
     if json:
-        models = {
-            info.network: {
-                "network": info.network,
-                "name": info.name,
-                "parameters": info.parameters,
-                "vnodes": info.vnodes,
-            }
-            for info in infos
-        }
+        keys = ("network", "name", "parameters", "vnodes")
+        models = {info.network: {key: getattr(info, key) for key in keys} for info in infos}
         for facts in models.values():
             print_json(facts)
         for one in releases:

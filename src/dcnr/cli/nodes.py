@@ -137,32 +137,35 @@ def nodes(
             else "An operator of the community can certify one."
         )
         warn(f"No PNode is trusted, so a wrong result would stay in a session. {advice}")
+
+    def remark(text: str) -> None:
+        say(printable(names.in_text(text)))
+
     computing = Counter(one.session for info in infos for one in info.contributions if one.computes)
     for session, count in computing.items():
         say(f"{count} PNode{'s compute' if count > 1 else ' computes'} microbatches of session {session[:8]}")
         if updaters := [i.descriptor.peer for i in infos if any(entry.startswith(session) for entry in i.vnodes)]:
             how = "each update its weights" if len(updaters) > 1 else "updates its weights alone"
-            say(printable(names.in_text(f"  {' and '.join(f'PNode {peer}' for peer in updaters)} {how}")))
+            remark(f"  {' and '.join(f'PNode {peer}' for peer in updaters)} {how}")
         for one in (one for info in infos for one in info.contributions if one.session == session):
             if one.second_updater:
-                say(printable(names.in_text(f"  {one.second_updater}")))
+                remark(f"  {one.second_updater}")
     for info in present:
         if info.upload_source and Verbose.on:
-            say(printable(names.in_text(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")))
+            remark(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")
     for info in infos:
         if group := group_of(info):
-            say(printable(names.in_text(f"PNode {info.descriptor.peer} is {group}")))
+            remark(f"PNode {info.descriptor.peer} is {group}")
         for serving in info.servings:
-            say(printable(names.in_text(f"PNode {info.descriptor.peer} is {answering(serving)}")))
+            remark(f"PNode {info.descriptor.peer} is {answering(serving)}")
         for one in info.contributions:
             if not one.computes:
-                text = (
+                remark(
                     f"PNode {info.descriptor.peer} computes no microbatches of session {one.session[:8]}: {one.state}"
                 )
-                say(printable(names.in_text(text)))
         if info.quarantine and not info.excluded:
             until = moment(time.time() + info.quarantine_s)
-            say(printable(names.in_text(f"PNode {info.descriptor.peer} gets no work until {until}: {info.quarantine}")))
+            remark(f"PNode {info.descriptor.peer} gets no work until {until}: {info.quarantine}")
 
 
 def group_of(info: NodeInfo) -> str:

@@ -221,13 +221,9 @@ def plan(
     )
     if prediction["links"]:
         say("")
-        print_table(
-            ("from", "to", "bytes/step"),
-            (
-                (names.of(link["from"][:16]), names.of(link["to"][:16]), size(link["bytes_per_step"]))
-                for link in prediction["links"]
-            ),
-        )
+        links = prediction["links"]
+        rows = ((names.of(one["from"][:16]), names.of(one["to"][:16]), size(one["bytes_per_step"])) for one in links)
+        print_table(("from", "to", "bytes/step"), rows)
 
 
 def forecast(

@@ -386,14 +386,8 @@ def compare(
     settings = {name: [one.settings.get(name) for one in runs] for name in names}
     differ = {name: values for name, values in settings.items() if any(value != values[0] for value in values)}
     if json:
-        print_json(
-            {
-                "differ": differ,
-                "sessions": [
-                    {**one.results, "losses": [loss for _, loss in sorted(one.losses.items())]} for one in runs
-                ],
-            }
-        )
+        curves = [{**one.results, "losses": [loss for _, loss in sorted(one.losses.items())]} for one in runs]
+        print_json({"differ": differ, "sessions": curves})
         return
     results = {name: [one.results[name] for one in runs] for name in runs[0].results}
     print_table(

@@ -56,11 +56,8 @@ def check(
         counts = f"{len(findings)} problem{'s' * (len(findings) != 1)}, {len(findings) - len(left)} repaired"
         say(f"store {url}: {counts if findings else 'nothing is missing or damaged'}")
     if left:
-        warn(
-            "docs/guides/store-mirror.md says what is lost with each object"
-            if repair
-            else "try: dcnr store check --repair"
-        )
+        advice = "docs/guides/store-mirror.md says what is lost with each object"
+        warn(advice if repair else "try: dcnr store check --repair")
         raise typer.Exit(EXIT_FAILURE)
 
 

@@ -30,6 +30,7 @@ from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.model.graph import json_bytes
+from dcnr.trust.signatures import is_hexadecimal
 
 ENVELOPE_BYTES = 64 << 10
 """Size limit of a signed charter: 600 keys and ids fit."""
@@ -458,19 +459,15 @@ def _test(value: dict[str, Any]) -> bool:
 
 def _name(value: dict[str, Any]) -> str:
     found = _field(value, "name")
-    if (
-        not isinstance(found, str)
-        or not 0 < len(found) <= NAME_CHARACTERS
-        or not found.isprintable()
-        or found != found.strip()
-    ):
+    printable = isinstance(found, str) and found.isprintable() and found == found.strip()
+    if not printable or not 0 < len(found) <= NAME_CHARACTERS:
         raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_abbreviated(found)}")
-    return found
+    return str(found)
 
 
 def is_id(text: object) -> bool:
     """Whether ``text`` has the form of a key or id in a charter: 64 hexadecimal characters in lower case."""
-    return isinstance(text, str) and len(text) == 64 and not set(text) - set("0123456789abcdef")
+    return isinstance(text, str) and is_hexadecimal(text, 64)
 
 
 def _ids(value: dict[str, Any], name: str) -> tuple[str, ...]:

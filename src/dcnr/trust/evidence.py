@@ -263,12 +263,8 @@ def from_file(data: bytes, verify: Verify) -> tuple[VerifiedEvidence, dict[Sha25
     except (ValueError, TypeError, RecursionError) as error:
         raise ProtocolError(f"the sizes of its objects cannot be read: {error}") from error
     names = opened.evidence.objects if sizes else ()
-    if (
-        json_bytes(sizes) != listed
-        or len(sizes) != len(names)
-        or min(sizes, default=0) < 0
-        or sum(sizes) != len(content)
-    ):
+    well_formed = json_bytes(sizes) == listed and len(sizes) == len(names) and min(sizes, default=0) >= 0
+    if not well_formed or sum(sizes) != len(content):
         raise ProtocolError(f"its objects have {len(content)} bytes, expected {sum(sizes)}: the file is not complete")
     objects, start = {}, 0
     for sha256, size in zip(names, sizes, strict=True):

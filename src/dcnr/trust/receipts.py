@@ -11,6 +11,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 from dcnr.errors import ProtocolError
@@ -237,10 +238,7 @@ class Bookkeeper:
     ) -> None:
         """Starts recording after ``base_step``. ``parts``: segments times microbatches of a step. ``updated``: VNodes that every step
         updates. ``audit``: empty unless recomputing for an audit. ``given``: state hashes in the ticket."""
-        self._session = session
-        self._peer = peer
-        self._incarnation = incarnation
-        self._instance = instance
+        self._account = partial(Account, session=session, peer=peer, incarnation=incarnation, instance=instance)
         self._audit = audit
         self._numeric_class = numeric_class
         self._record = record
@@ -296,11 +294,7 @@ class Bookkeeper:
         while (step := self._steps.get(self._next)) is not None:
             if step.closed < self._parts or step.states.keys() != self._updated:
                 break
-            account = Account(
-                session=self._session,
-                peer=self._peer,
-                incarnation=self._incarnation,
-                instance=self._instance,
+            account = self._account(
                 step=self._next,
                 grad_scale=step.grad_scale,
                 states=step.states,

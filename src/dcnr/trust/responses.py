@@ -122,11 +122,8 @@ class ResponseReceipt:
 
     def check(self, signed: Signed, verify: Verify) -> None:
         """Raises :class:`ProtocolError` unless ``signed`` is this receipt with a valid signature of its PNode."""
-        if (
-            signed.body != self.to_bytes()
-            or not may_have(self.peer, signed.key)
-            or not is_signed(signed, ANSWER, verify)
-        ):
+        authentic = signed.body == self.to_bytes() and may_have(self.peer, signed.key)
+        if not authentic or not is_signed(signed, ANSWER, verify):
             raise ProtocolError(f"PNode {self.peer[:12]} has not signed this answer")
 
 

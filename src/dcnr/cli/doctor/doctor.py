@@ -107,13 +107,9 @@ def check_machine() -> Check:
 
     total, available = psutil.virtual_memory().total, available_bytes()
     few = available < 2 * LIMITS.pnode_overhead_bytes
-    return Check(
-        name="machine",
-        found=f"{_cores()} cores, {size(total)} memory, {size(available)} available",
-        fix=f"end other programs. A PNode needs {size(LIMITS.pnode_overhead_bytes)} and the memory of its VNodes"
-        if few
-        else "",
-    )
+    fix = f"end other programs. A PNode needs {size(LIMITS.pnode_overhead_bytes)} and the memory of its VNodes"
+    found = f"{_cores()} cores, {size(total)} memory, {size(available)} available"
+    return Check(name="machine", found=found, fix=fix if few else "")
 
 
 def check_store(url: str) -> Check:
