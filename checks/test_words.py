@@ -1,4 +1,4 @@
-"""Users read one word for the nodes of a model: VNodes. Those that one PNode computes are a pipeline stage."""
+"""Users read one word for each concept: the standard term of the field, or the product's own, such as VNode."""
 
 import ast
 import re
@@ -11,6 +11,23 @@ from tests.sources import ROOT, SRC
 SYNONYM = re.compile(
     r"\bcomponents?\b|(?<!is )\bparts? of (the|a) model\b|(?<!of )\b[Ii]ts parts?\b(?! are)|^ parts of $"
 )
+RETIRED = {
+    r"whole numbers?": "integer, quantized gradient",
+    r"adders?": "reducer",
+    r"microbatches for everybody|sessions? with contributors": "data-parallel training",
+    r"(?:a|the|newest|no) marks?(?! of\b)": "peer snapshot",
+    r"strangers?": "untrusted PNode, non-member",
+    r"(?:un)?certified PNodes?": "trusted or untrusted PNode",
+    r"signs? of life": "keepalive",
+    r"(?:home|slow) lines?": "connection, uplink",
+    r"live page": "dashboard",
+    r"position by position|cached keys and values": "KV cache",
+    r"in portions": "chunked prefill",
+    r"answers? (?:to )?questions": "serve inference requests",
+}
+"""Paraphrases that the documents must not use (regular expressions), each with the standard term."""
+OLDER_NAMES = "## Older names"
+"""Heading of the glossary's last section, which has to name retired terms."""
 
 
 def texts() -> Iterator[tuple[Path, int, str]]:
@@ -37,3 +54,24 @@ def test_vnodes_are_not_called_parts_or_components() -> None:
         for path, line, text in texts()
         if (found := SYNONYM.search(text))
     )
+
+
+def retired_terms(text: str) -> Iterator[tuple[int, str, str]]:
+    """Yields the line, the retired term and its replacement. Inline code is exempt, because it quotes frozen names."""
+    prose = re.sub(r"`[^`\n]+`", "``", text.partition(OLDER_NAMES)[0])
+    for pattern, standard in RETIRED.items():
+        for match in re.finditer(rf"\b(?:{pattern})\b".replace(" ", r"\s+"), prose, re.IGNORECASE):
+            yield prose.count("\n", 0, match.start()) + 1, match[0], standard
+
+
+def test_documents_use_no_retired_terms() -> None:
+    report(
+        f"{at(path, line)}: found {term!r}, expected: {standard}"
+        for path in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"))
+        for line, term, standard in retired_terms(path.read_text())
+    )
+
+
+def test_the_check_sees_retired_terms() -> None:
+    text = f"An `adder`.\nA sign of\nlife.\n{OLDER_NAMES}\nadder"
+    assert list(retired_terms(text)) == [(2, "sign of\nlife", "keepalive")]
