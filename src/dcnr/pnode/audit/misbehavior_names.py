@@ -19,7 +19,7 @@ TEXTS: Mapping[str, str] = {
     WITHHELD: "does not return the states and tensors that it keeps for others",
     MISLABELLED: "gives the states that it uploads wrong hashes, so that they are refused",
     BOASTING: "announces ten times its speed and memory",
-    TIMED: "does the same as `scaled`, but not in the two steps after a mark or checkpoint, and not while other PNodes are idle and "
+    TIMED: "does the same as `scaled`, but not in the two steps after a peer snapshot or checkpoint, and not while other PNodes are idle and "
     "could audit it",
     "colluding": "adds the same noise as all others of this kind, and so confirms their results when it audits them",
 }
