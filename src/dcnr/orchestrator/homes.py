@@ -1,7 +1,5 @@
-"""Answers the inventories of PNodes (:mod:`dcnr.pnode.home`): which files in their homes nobody needs any more.
-
-The answer follows from the store, so every orchestrator can give it, also for sessions that ended before its start.
-"""
+"""Tells PNodes which files in their homes (:mod:`dcnr.pnode.home`) nobody needs any more. The answer follows from the store, so every
+orchestrator can give it, also for sessions that ended before its start."""
 
 from __future__ import annotations
 

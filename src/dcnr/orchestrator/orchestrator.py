@@ -69,11 +69,8 @@ from dcnr.session.log import Author
 
 
 class OrchestratorMachine:
-    """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`).
-
-    ``secret`` signs data tokens (16 to 64 random bytes of this start). ``wall_clock`` is read whenever the Unix time is needed. Without it,
-    the machine's monotonic time stands in for the Unix time, which suits only simulations.
-    """
+    """The sans-IO state machine of one orchestrator (:mod:`dcnr.machine`). ``secret`` signs data tokens (16 to 64 random bytes of this
+    start). ``wall_clock`` gives the Unix time; its default, the monotonic time, suits only simulations."""
 
     def __init__(
         self,

@@ -156,11 +156,8 @@ class PNodes:
             self._knock(node)
 
     def _knock(self, node: Node) -> None:
-        """Probes the port of a PNode without a link: if it refuses connections, the PNode is dead.
-
-        Only PNodes on this machine are probed. From another one, a refusal may come from a firewall, and a PNode could make this process
-        connect to any host.
-        """
+        """Probes the port of a PNode without a link: if it refuses connections, the PNode is dead. Only done on this machine, because a
+        remote refusal may come from a firewall, and a remote PNode could make this process connect to any host."""
         if node.knocking or node.linked or node.gone or not node.local:
             return
         if not all(_is_loopback(address) for address in node.descriptor.addresses):

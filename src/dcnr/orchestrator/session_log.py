@@ -20,8 +20,6 @@ from dcnr.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, hea
 
 Body = Callable[[LogIndex], Mapping[str, Any]]
 """Builds a log entry's body when its turn comes, because only then its index and the state before it are known."""
-
-
 _HEAD_DIGITS = 20
 """Digits in the name of a log entry; a longer ``log/HEAD`` is invalid."""
 
@@ -102,9 +100,8 @@ class SessionLog:
         return Asked(self._waiting.append)
 
     async def written(self, kind: Kind, body: Body) -> LogIndex:
-        """Queues a log entry, and returns its index when it is durable and applied. If another process has owned the session so far, it is
-        acquired first, because only the owner's entries are valid. Raises :class:`~dcnr.flow.NoAnswer`, without appending, if another
-        orchestrator owns the log."""
+        """Queues a log entry, and returns its index when it is durable and applied. Only an owner's entries are valid, so the session is
+        acquired first if needed. Raises :class:`~dcnr.flow.NoAnswer`, without appending, if another orchestrator owns the log."""
 
         def ask(then: Callable[[LogIndex | None], None]) -> None:
             self._queue.append(_PendingAppend(kind=kind, body=body, then=then))

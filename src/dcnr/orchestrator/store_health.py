@@ -22,7 +22,7 @@ class StoreHealth:
         """Description of the store's current stall; '' = the store is healthy."""
         self._effects = effects
         self._pending: dict[str, tuple[Instant, str]] = {}
-        """By kind of probe: when the first one after the last success began, and the newest error."""
+        """Start time and newest error of the probes since the last success, per kind of probe."""
         self._slow: set[str] = set()
         """Kinds of probes whose last success came late."""
         self._since = effects.awake

@@ -19,8 +19,7 @@ from dcnr.protocol.shards import Slice, Summand
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contribute(Message):
-    """Makes a PNode a contributor of a session, until a ``Withdraw`` of ``instance``. Repeated on a new link and after a placement: the
-    newest one counts."""
+    """Makes a PNode a contributor until a ``Withdraw`` of ``instance``. Repeated on a new link and after a placement; the newest counts."""
 
     session: SessionId
     epoch: Epoch

@@ -28,15 +28,12 @@ class FrameStatus(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TensorFrame(Message):
-    """A tensor on an edge: activations in its direction, gradients in the opposite one.
-
-    The key (session, source instance, target instance, edge, direction, step, microbatch) is delivered at least
-    once and consumed once. The same key with another digest is a divergence.
-    """
+    """A tensor on an edge: activations in its direction, gradients in the opposite one. The key (session, both instances, edge, direction,
+    step, microbatch) is delivered at least once and consumed once. The same key with another digest is a divergence."""
 
     session: SessionId
     edge: int
-    """Index in the network's edges; negative: a serving result (see ``Tickets.results``)."""
+    """Index in the model's edges; negative = a result of a serving session (see ``Tickets.results``)."""
     direction: Direction
     step: int
     microbatch: int

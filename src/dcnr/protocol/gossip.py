@@ -77,11 +77,8 @@ class FindPeers(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Probe(Message):
-    """Asks whether a peer is alive.
-
-    Without ``peer``, the receiver itself is meant. It answers a suspicion (``sequence`` above 0) with a record of a higher
-    sequence, other probes with :class:`ProbeAnswer`.
-    """
+    """Asks whether ``peer`` is alive, or without one the receiver itself. That answers a suspicion (``sequence`` above 0) with a record of
+    a higher sequence, and other probes with :class:`ProbeAnswer`."""
 
     peer: PeerId = PeerId("")
     boot: int = 0

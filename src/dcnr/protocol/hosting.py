@@ -19,11 +19,8 @@ class Twin(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tickets(Message):
-    """Orders a PNode to host VNodes: one message per host and placement.
-
-    The host drops every older instance of the session, persists its fence, reserves memory for the VNodes placed on it, and answers
-    :class:`TicketAnswer`. States are loaded at the first frame.
-    """
+    """Orders a PNode to host VNodes: one message per host and placement. The host drops every older instance of the session, persists its
+    fence, reserves memory for its VNodes, and answers :class:`TicketAnswer`. States are loaded at the first frame."""
 
     session: SessionId
     epoch: Epoch

@@ -75,8 +75,7 @@ class Loss(Message):
     microbatch: int
     loss: float
     correct: tuple[int, ...] = ()
-    """Top-1 hits and, if ``Tickets.top_k`` is above 1, top-k hits of an evaluation. Empty if the cost has no classes, or if the PNode does
-    not count them."""
+    """Top-1 hits of an evaluation, then top-k hits if ``Tickets.top_k`` > 1. Empty without classes, or if the PNode does not count."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

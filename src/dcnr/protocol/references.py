@@ -10,10 +10,8 @@ from dcnr.protocol.base import Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowsRef(Message):
-    """A reference to examples of a dataset. Columns are returned as tensors of shape [rows, ...] in the given order.
-
-    A text dataset gives ``tokens`` and ``targets``, int64 [rows, context], ``targets[i] = tokens[i+1]``.
-    """
+    """A reference to examples of a dataset. Columns are returned as tensors of shape [rows, ...] in the given order. A text dataset gives
+    ``tokens`` and ``targets``, int64 [rows, context], ``targets[i] = tokens[i+1]``."""
 
     dataset: DatasetId
     split: str

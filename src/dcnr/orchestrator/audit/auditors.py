@@ -52,8 +52,7 @@ class _Search:
 
 
 class Auditors:
-    """All recomputations that this orchestrator has ordered. ``ledger``: ``None`` = a network without identities, where nothing is
-    audited."""
+    """Chooses auditors and tracks their recomputations. Without a ``ledger`` (a network without identities), nothing is audited."""
 
     def __init__(self, effects: Effects, draws: AuditDraws, ledger: StoredLedger | None) -> None:
         self.draws = draws
@@ -169,8 +168,7 @@ class Auditors:
         return distrusted, bool(self._effects.nodes[peer].reserved), query.draw.share(peer, "auditor")
 
     def hands_over_slowly(self, peer: PeerId) -> bool:
-        """Whether several auditors recently timed out fetching a PNode's inputs. They are not asked about it again for some time, so it
-        could avoid audits in this way."""
+        """Whether several auditors recently timed out fetching a PNode's inputs, by which it could exhaust them and dodge audits."""
         slow = [auditor for auditor, audited in self._recent_timeouts() if audited == peer]
         return len(slow) >= LATE_MOST and self.may_blame(peer, slow)
 

@@ -3,7 +3,7 @@
     community/evidence/<20 digits>           the ids of all evidence, in its order
     community/evidence/<id>/<id>.json        a signed description (:class:`dcnr.trust.evidence.Evidence`,
                                              :class:`dcnr.trust.responses.WrongResponse` or :class:`dcnr.trust.sums.WrongSum`)
-    community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, rows, tensors
+    community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, examples, tensors
 
 An auditor stores the objects below its own session, from where they are copied.
 """

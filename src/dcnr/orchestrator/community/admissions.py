@@ -113,7 +113,7 @@ class Admissions:
         self._charters = SharedLog(effects, charter_key, self._adopt, len(community.charters.envelopes))
         self._heard = Allowances(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
-        """By invite: the machines that have joined, as far as they are known here."""
+        """The machines that are known here to have joined by each invite, in slot order."""
 
     def begin(self) -> None:
         """Read what other orchestrators have decided, now and every few seconds."""
@@ -292,8 +292,7 @@ class Admissions:
     # --- joining --------------------------------------------------------------------------------------------
 
     async def join(self, message: m.Join) -> m.Joined:
-        """Admit a machine. A member gets a new admission without an invite: the orchestrator that has signed its old one may have
-        been removed."""
+        """Admits a machine. A member needs no invite for a new admission, because the signer of its old one may have been removed."""
         if not may_have(message.peer, message.key) or not message.key:
             raise ProtocolError("a machine joins with its own key")
         key, invite = await self.member(message.peer)

@@ -1,8 +1,5 @@
-"""Removes deleted sessions from the store.
-
-Their logs stay, with ``Delete`` as the last entry. Other orchestrators may know any part of a log and read it from there.
-Where an entry was missing, they could create it again and continue the session.
-"""
+"""Removes deleted sessions from the store. Their logs stay, with ``Delete`` as a tombstone: other orchestrators may read on from any part
+of a log, and where an entry was missing, they could create it again and continue the session."""
 
 from __future__ import annotations
 

@@ -1,8 +1,5 @@
-"""Discovery and takeover of sessions among the orchestrators of one store.
-
-An orchestrator commands the sessions that it owns and follows the others: it reads their logs when a client asks, watches their owners'
-leases, and takes a session over when the lease expires.
-"""
+"""Discovery and takeover of sessions. An orchestrator commands the sessions that it owns and follows the others of its store: it reads
+their logs when a client asks, watches their owners' leases, and takes a session over when the lease expires."""
 
 from __future__ import annotations
 
@@ -325,8 +322,7 @@ class Sessions:
             owner.place_if_waiting()
 
     def find(self, name: str) -> Owner:
-        """Find a session by id, name or unique prefix of an id. Raises :class:`UnknownName`, and :class:`UsageError` if several
-        have this name."""
+        """Finds a session by id, name or unique id prefix. Raises :class:`UnknownName`, or :class:`UsageError` for an ambiguous name."""
         if SessionId(name) in self.owners:
             return self.owners[SessionId(name)]
         named = [owner for owner in self.owners.values() if name and owner.record.name == name]

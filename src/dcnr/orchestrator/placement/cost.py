@@ -11,26 +11,16 @@ from dcnr.orchestrator.placement.units import Unit, UnitLink
 
 BACKWARD_WORK = 3.0
 """A training step costs about three forward passes: the backward pass has two matrix multiplications for each forward one."""
-
-
 KERNEL_SHARE = 0.4
 """Fraction of the measured peak speed that the kernels of a small model reach (measured: 44 of 100 GFLOP/s on one thread)."""
-
-
 FRAME_S = 2e-5
 """Cost of a frame in addition to its bytes. Latency does not count, because the window hides it. The processor time of a frame is higher,
 1.3 ms at each end (measured), but with that, small models would not be distributed at all."""
-
-
 SLOWEST_GFLOPS = 1e-6
 """Smallest assumed speed of a PNode, which limits predicted times."""
-
-
 CUT = 16
 """Each cut beyond those of a chain on as many PNodes costs the slowest PNode's time divided by this, because tensors that arrive wait
 until a task ends. On two PNodes with eight microbatches, a second cut cost about 5 % (two short runs with and without it)."""
-
-
 CUTS_MOST = 4
 """Largest number of cuts that cost time. Those between parallel branches hardly do."""
 
@@ -191,7 +181,7 @@ class Stages:
                 held[other] += sign * link.kept_there_bytes
 
     def after(self, moves: Mapping[int, int]) -> tuple[list[int], int]:
-        """``spent`` and ``cuts`` if these units were assigned to these PNodes, which takes a fraction of the time of doing it."""
+        """Previews ``spent`` and ``cuts`` after moving units to other PNodes, which is much faster than moving them."""
         spent, cuts = list(self.spent), self.cuts
         for unit, host in moves.items():
             here = self.assignment[unit]

@@ -38,7 +38,7 @@ class Planner:
         self.ledger = ledger
         self._effects = effects
         self._servers: dict[DatasetId, tuple[str, ...]] = {}
-        """By dataset: web servers with its files, from which PNodes may read it themselves."""
+        """The web servers of each remote dataset, from which PNodes may read it directly."""
         self._to_place: list[_Turn] = []
         self._placing = False
         """Whether a placement for a waiting session is being computed."""

@@ -185,8 +185,7 @@ def bytes_needed(
     *,
     data_parallel: bool = False,
 ) -> dict[PeerId, int]:
-    """Bytes that a placement needs on each PNode. ``data_parallel``: a host also needs room to compute microbatches, because there may be
-    nobody else."""
+    """Bytes that a placement needs on each PNode. A ``data_parallel`` host needs room for microbatches too: it may be the only PNode."""
     needs = {
         peer: memory(
             network,

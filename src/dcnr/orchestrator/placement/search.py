@@ -268,10 +268,8 @@ def _near_data(problem: Problem, stages: Stages, assignment: list[int]) -> tuple
 
 
 def _split(stages: Stages) -> list[int] | None:
-    """Assign contiguous runs of units, in topological order, to PNodes by speed, with approximately the smallest bottleneck.
-
-    A greedy fill decides whether a bottleneck is possible, and bisection finds the smallest one.
-    """
+    """Assigns contiguous runs of units, in topological order, to PNodes by speed. Bisection finds approximately the smallest bottleneck
+    that a greedy fill can reach."""
     units = range(len(stages.units))
 
     def fill(most: float) -> list[int] | None:
@@ -349,11 +347,8 @@ def _local_search(stages: Stages) -> None:
 
 
 def _branch_and_bound(stages: Stages, known: tuple[int, int] | None) -> list[int] | None:
-    """Find an assignment that is better than ``known`` by branch and bound.
-
-    Units are assigned in order. A branch ends if a stage is not faster than the best one so far, if all PNodes together could
-    not do the remaining work in time, or if the memory of a PNode is full.
-    """
+    """Finds an assignment that is better than ``known``, assigning units in order. A branch is pruned if a stage is not faster than the
+    best one so far, if all PNodes together could not do the remaining work in time, or if the memory of a PNode is full."""
     units, speeds = range(len(stages.units)), [max(c.gflops, SLOWEST_GFLOPS) for c in stages.candidates]
     rest = [1e12 * sum(unit.gflop for unit in stages.units[first:]) for first in range(len(units) + 1)]
     speed = sum(speeds)
@@ -400,10 +395,8 @@ def _finish(
     near_data: frozenset[int],
     trusted: frozenset[int] = frozenset(),
 ) -> Placement:
-    """Choose the largest window that fits, with at most a few more microbatches than segments, and give the reasons.
-
-    ``near_data`` and ``trusted``: PNodes that were chosen by :func:`_near_data` and :func:`_on_trusted`.
-    """
+    """Turns an assignment into a placement with reasons, and with the largest window that fits: at most a few more microbatches than
+    segments. ``near_data`` and ``trusted``: PNodes that were chosen by :func:`_near_data` and :func:`_on_trusted`."""
     network, candidates = problem.network, stages.candidates
     peers = {v: candidates[host].peer for unit, host in zip(stages.units, assignment, strict=True) for v in unit.vnodes}
     spots = {v: peers[v] for v in network.vnodes if v in peers}

@@ -219,11 +219,8 @@ class Creation:
         )
 
     async def _check_room(self, network: Network, run: Network, record: Record) -> None:
-        """Raises :class:`NoCapacity` unless all PNodes together could hold the session when idle. ``run`` is ``network`` after rewrites.
-
-        A session also waits for portable PNodes, if it has ``exact="portable"``, and for memory that only ``weight_gradients="step"``
-        needs.
-        """
+        """Raises :class:`NoCapacity` unless all PNodes together could hold the session when idle. ``run`` is ``network`` after rewrites. A
+        lack of portable PNodes, or of memory that only ``weight_gradients="step"`` needs, is no refusal: the session waits."""
         effects = self._effects
         node_types = required((network, run), record.catalogue, record.node_types)
         problem = self._sessions.planner.problem(

@@ -158,9 +158,8 @@ class StoredReleases:
 
     def _model_of(self, id: str) -> str:
         """The name under which the model of a release was imported; '' = it was not imported."""
-        return (
-            imported_model_names(self._all.values()).get(self._described[id].name, "") if id in self._described else ""
-        )
+        release = self._described.get(id)
+        return "" if release is None else imported_model_names(self._all.values()).get(release.name, "")
 
     def model_of_session(self, record: Record) -> str:
         """The name under which the model of a session was imported; '' = it was not imported."""

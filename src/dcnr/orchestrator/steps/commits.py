@@ -76,8 +76,7 @@ class Commits:
         return step if self._network.uses(vnode) else 0
 
     async def load(self) -> None:
-        """Read the manifests of all commits, the newest first, and that of the initial weights. A commit without a manifest is
-        invalid."""
+        """Reads the manifests of all commits, newest first, and of the initial weights. A commit without a manifest is invalidated."""
         while unread := [c for c in self._log.state.commits if c.manifest and c.manifest not in self.manifests]:
             step, sha256 = unread[-1].step, unread[-1].manifest
             assert sha256 is not None

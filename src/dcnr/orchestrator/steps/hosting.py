@@ -168,7 +168,7 @@ class Hosting:
         self._holding.discard(peer)
 
     def link_up(self, peer: PeerId) -> None:
-        """A link was opened: repeat messages that an older one may have lost."""
+        """Resends to a reconnected PNode the ticket or withdrawal that its old link may have lost."""
         if peer in self.unticketed:
             self._send_ticket(peer)
         if peer in self.unwithdrawn:

@@ -2,8 +2,8 @@
 
 A peer snapshot is complete when the step is done and every VNode's state after it is on two PNodes. Then a failure costs only the steps
 since the snapshot, as long as one keeper of each state is left. The store is not used until a rollback starts from it. Peer snapshots are
-best effort: one that fails is dropped. Two updaters have the newest state anyway, so they take one only for a move. The protocol, the
-limits and the events call a peer snapshot "mark", and its replica holder "guard".
+best effort: one that fails is dropped. Two updaters have the newest state anyway, so they take one only for a move. The protocol and
+the events call a peer snapshot "mark", and its replica holder "guard".
 """
 
 from __future__ import annotations

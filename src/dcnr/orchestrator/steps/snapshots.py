@@ -142,7 +142,7 @@ class Snapshots(ABC, Generic[S]):
         """The upload token for a host, and its replica holder; none = the host uploads to the store."""
 
     def repeat_to(self, peer: PeerId) -> None:
-        """A link was opened: repeat a request that an older one may have lost."""
+        """Resends to a reconnected host the snapshot request that its old link may have lost."""
         if self._current is not None and peer in self._current.waiting:
             self._request(peer, self._current)
 

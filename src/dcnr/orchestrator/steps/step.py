@@ -296,10 +296,7 @@ class StepMachine:
         return min(known.not_finite, key=lambda v: self._order[v])
 
     def finish_steps(self) -> list[FinishedStep]:
-        """The steps that have just been completed, ascending. Their bookkeeping ends.
-
-        A step with numbers that are not finite is never done.
-        """
+        """Removes and returns the steps that have just been completed, ascending. A step with non-finite numbers is never done."""
         finished = []
         while (known := self._steps.get(self.done_step + 1)) is not None:
             if len(known.updated) < len(self.updating) or not self._counts(self.done_step + 1):

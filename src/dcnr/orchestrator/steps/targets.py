@@ -112,11 +112,8 @@ def _shard_reads(network: Network, manifest: Manifest, context: int) -> Iterator
 
 
 async def load_targets(effects: Effects, network: Network, record: Record) -> Targets:
-    """Find the ignored positions of a dataset, if the record says that there are any.
-
-    A dataset has the counts of -100. For a cost that ignores another value, its target column is read, one shard at a time,
-    and counted here. Raises :class:`InvalidData`.
-    """
+    """Loads the counts of a dataset's ignored targets, if the record says that there are any. The dataset has those of -100; for another
+    ``ignore_index``, the target column is read shard by shard and counted here. Raises :class:`InvalidData`."""
     found: dict[CountKey, bytes] = {}
     if record.valid_targets_per_row >= 0:
         return Targets(found)

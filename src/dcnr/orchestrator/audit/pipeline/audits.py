@@ -1,7 +1,5 @@
-"""The audits of one pipeline-parallel session: from the receipts of its hosts to the consequences of a wrong result.
-
-When all hosts have signed an interval, its receipts are stored. Only then does a draw pick the stages that others recompute.
-"""
+"""The audits of one pipeline-parallel session, from receipts to the consequences of a wrong result. An interval's receipts are stored when
+all hosts have signed it, and only then does a draw pick the stages that other PNodes recompute."""
 
 from __future__ import annotations
 
@@ -42,11 +40,8 @@ class Audits:
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
         peer_snapshots = context.peer_snapshots
-        peer_snapshots.on_kept, peer_snapshots.needed, peer_snapshots.urgent = (
-            intervals.kept,
-            intervals.states_of,
-            intervals.is_full,
-        )
+        peer_snapshots.on_kept, peer_snapshots.needed = intervals.kept, intervals.states_of
+        peer_snapshots.urgent = intervals.is_full
         peer_snapshots.keeps_commit(
             lambda step: any(base.step == step for base in intervals.bases()) or context.session.keeps(step)
         )

@@ -56,7 +56,7 @@ class Intervals:
         self._checked: dict[PeerId, Sha256] = {}
         """Hash of the last checked receipt of each host."""
         self._stored: dict[tuple[PeerId, int], dict[VNodeId, m.Stored]] = {}
-        """By host and step: states that were stored before the receipt for the step arrived."""
+        """States that were stored before the receipt for their step arrived, by (host, step)."""
         self._states: tuple[PeerId, int, Mapping[VNodeId, Sha256]] = PeerId(""), 0, {}
         """Cache of the last parsed receipt: host, step, and the hashes of its states after the step."""
         self.suspected: set[PeerId] = set()

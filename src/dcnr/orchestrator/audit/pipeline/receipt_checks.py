@@ -21,8 +21,7 @@ class ReceiptChecks:
         self._network = context.network
         self._record = context.record
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}
-        """By step: the clipping factor, and the squared norms of gradients from which it follows. Steps that a previous owner has
-        closed are missing."""
+        """Clipping factor and squared gradient norms of each step, except those that a previous owner has closed."""
         self._losses: dict[int, Mapping[VNodeId, tuple[str, ...]]] = {}
         """Reported losses of the steps finished under this owner, by step and cost, as in :class:`~dcnr.trust.receipts.Account`."""
 
@@ -42,8 +41,7 @@ class ReceiptChecks:
     def check(
         self, interval: Interval, peer: PeerId, accounts: Sequence[Account], host: PeerId, segments: tuple[Segment, ...]
     ) -> None:
-        """Raises :class:`ProtocolError` if a PNode has left out something that belongs to its steps. ``host``: itself, or the one whose
-        twin it is; ``segments``: of the placement."""
+        """Checks that the receipts of ``peer``, which is ``host`` or its twin, are chained and complete. Raises :class:`ProtocolError`."""
         received, sent = ways(host, segments)
         states = {v for s in segments if s.host == host for v in s.states}
         updated = {v for v in states if self._network.uses(v)}

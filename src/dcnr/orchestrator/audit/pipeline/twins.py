@@ -24,10 +24,11 @@ from dcnr.trust.receipts import Account
 
 
 def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerId, PeerId]) -> Problem:
-    """The same problem with pairs of PNodes in place of single ones. ``now``: the current pairs, which are kept.
+    """Rewrites a placement problem so that its candidates are (host, twin) pairs. ``now``: the current pairs, which are kept.
 
-    A pair is as fast, and has as much memory, as the weaker of the two. PNodes of one operator are never a pair. Hosts come first, so
-    that they keep their VNodes. Two PNodes that nobody certifies may belong to the same person, so one of a pair is trusted if possible."""
+    A pair is as fast, and has as much memory, as the weaker of the two. PNodes of one operator are never a pair. Hosts come first, so that
+    they keep their VNodes. Two untrusted PNodes may belong to the same person, so one of a pair is trusted if possible.
+    """
     waiting = sorted(problem.candidates, key=lambda c: (c.numeric_class, -c.gflops, c.peer))
     pairs: dict[PeerId, PeerId] = {}
     found = []
@@ -82,7 +83,7 @@ class Twins:
         self._audits = audits
         self._hosting = hosting
         self._accounts: dict[tuple[PeerId, int], dict[PeerId, Account]] = {}
-        """By host and step: what it and its twin have signed, until it is compared."""
+        """Receipts of a host and its twin that wait to be compared, by (host, step)."""
         self._agreed: dict[PeerId, int] = {}
         """The newest step up to which a host and its twin agree."""
         self._agreed_at: dict[PeerId, Instant] = {}
@@ -214,8 +215,7 @@ class Twins:
                 self.lost(host)
 
     def lost(self, peer: PeerId) -> bool:
-        """Continue without a host or a twin; ``False`` = that is not possible. While a disagreement is not decided, nobody knows whose
-        results are right."""
+        """Starts failover from a lost host or twin; ``False`` = not possible, as during a disagreement, when either may be wrong."""
         state, twin_of = self._log.state, self.peers()
         if not self._session.running or peer in self._replacing:
             return self._session.running
