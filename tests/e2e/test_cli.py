@@ -383,7 +383,7 @@ def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetw
     with process:
         assert process.stdout is not None
         assert "network at 127.0.0.1:" in process.stdout.readline()
-        assert "OpenAI's API at http://127.0.0.1:" in process.stdout.readline()
+        assert "OpenAI-compatible API at http://127.0.0.1:" in process.stdout.readline()
         found = CliRunner().invoke(app, ["nodes", "--json"], env=environment)
         ports = {int(node["addresses"][0].rpartition(":")[2]) for node in lines(found)}
         names = sorted(node["name"] for node in lines(found))

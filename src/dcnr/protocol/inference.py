@@ -97,7 +97,7 @@ class Answered(Message):
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
     """Log probabilities of the next prompt tokens, starting at the second. All are sent before the completion."""
     receipt: tuple[Signed, ...] = ()
-    """The PNode's signed :class:`dcnr.trust.responses.AnswerReceipt`, in the last message and only in a community."""
+    """The PNode's signed :class:`dcnr.trust.responses.ResponseReceipt`, in the last message and only in a community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

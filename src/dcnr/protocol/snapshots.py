@@ -43,7 +43,7 @@ class Stored(Message):
     sha256: Sha256
     size_bytes: int
     statement: tuple[Signed, ...] = ()
-    """Signed form of this report, in a community (:class:`~dcnr.trust.receipts.StoredState`)."""
+    """Signed form of this report, in a community (:class:`~dcnr.trust.receipts.StoredStateClaim`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
