@@ -65,7 +65,7 @@ def test_a_careful_liar_knows_who_is_idle_and_ends_with_the_test(
 ) -> None:
     security = Security(signer=PRODUCER, peer=ME, community=community(TEST))
     monkeypatch.setattr(misbehaving, "OrchestratorClient", Orchestrator(security, node(), last))
-    monkeypatch.setattr(misbehaving, "_LOOK_S", 0.0)
+    monkeypatch.setattr(misbehaving, "_CHECK_INTERVAL_S", 0.0)
     table: Any = Table()
     liar = Liar([TIMED], table, table, security)
     with pytest.raises(Refused, match="the charter of 'test' does not declare one"):

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
 
     AsyncClient = _wiring.connect_async
 
-_EVENTS = "dcnr.session.events"
-_RECIPE = "dcnr.session.recipe"
+_RECIPE = "AdamW Adam SGD Muon Cosine Linear WSD Constant"
+_EVENTS = "StepDone Placed PNodeLost VNodeMoved Replaying CheckpointCommitted Evaluated ExactnessLost Suspended Stopped Failed Finished"
 
 _HOMES: dict[str, tuple[str, str | None]] = {
     "local": ("dcnr.roles.client", "local"),
@@ -61,26 +61,8 @@ _HOMES: dict[str, tuple[str, str | None]] = {
     "oracle": ("dcnr.oracle", None),
     "errors": ("dcnr.errors", None),
     "DCNRError": ("dcnr.errors", "DCNRError"),
-    "AdamW": (_RECIPE, "AdamW"),
-    "Adam": (_RECIPE, "Adam"),
-    "SGD": (_RECIPE, "SGD"),
-    "Muon": (_RECIPE, "Muon"),
-    "Cosine": (_RECIPE, "Cosine"),
-    "Linear": (_RECIPE, "Linear"),
-    "WSD": (_RECIPE, "WSD"),
-    "Constant": (_RECIPE, "Constant"),
-    "StepDone": (_EVENTS, "StepDone"),
-    "Placed": (_EVENTS, "Placed"),
-    "PNodeLost": (_EVENTS, "PNodeLost"),
-    "VNodeMoved": (_EVENTS, "VNodeMoved"),
-    "Replaying": (_EVENTS, "Replaying"),
-    "CheckpointCommitted": (_EVENTS, "CheckpointCommitted"),
-    "Evaluated": (_EVENTS, "Evaluated"),
-    "ExactnessLost": (_EVENTS, "ExactnessLost"),
-    "Suspended": (_EVENTS, "Suspended"),
-    "Stopped": (_EVENTS, "Stopped"),
-    "Failed": (_EVENTS, "Failed"),
-    "Finished": (_EVENTS, "Finished"),
+    **{name: ("dcnr.session.recipe", name) for name in _RECIPE.split()},
+    **{name: ("dcnr.session.events", name) for name in _EVENTS.split()},
 }
 """Maps each public name to its module and its name there (``None``: the module itself)."""
 

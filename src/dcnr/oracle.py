@@ -79,10 +79,9 @@ class StepResult:
 class Trainer:
     """Trains a model in this process. ``steps_done`` counts finished steps.
 
-    ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analysed network. ``rewrites``
-    are applied as for a new session. ``placement`` maps VNodes to hosts. It only decides how kernel groups are joined into
-    segments; the bits are the same for every placement. To compare bits with a PNode's, first call
-    :func:`dcnr.compute.environment.prepare`.
+    ``model``: a definition, a ``dcnr.Graph`` or another object with ``definition()``, or an analyzed model. ``rewrites`` are applied as for
+    a new session. ``placement`` maps VNodes to hosts; it only decides how kernel groups are joined into segments, and never changes a bit.
+    To compare bits with a PNode's, first call :func:`dcnr.compute.environment.prepare`.
     """
 
     def __init__(
@@ -172,10 +171,8 @@ class Trainer:
         return {vnode: state.to_bytes() for vnode, state in self._states.items()}
 
     def load_weights(self, objects: Mapping[VNodeId, bytes]) -> None:
-        """Start with the weights of another session's state objects and a new optimizer state.
-
-        Raises :class:`UsageError` if one is missing, and :class:`~dcnr.errors.ComputeError` if one is of another model.
-        """
+        """Start with the weights of another session's state objects and a new optimizer state. Raises :class:`UsageError` if one is
+        missing, and :class:`~dcnr.errors.ComputeError` if one is of another model."""
         self._expect(objects)
         self._states = {
             vnode: VNodeState.begin(self.network, self.recipe, vnode, objects[vnode], training=True)

@@ -22,9 +22,9 @@ PLACED = {
 @pytest.mark.parametrize(
     ("kind", "values", "text"),
     [
-        ("twin_replaced", {"lost": "a" * 32, "by": "b" * 32}, "bbbbbbbb, which computes the same, continues"),
+        ("twin_replaced", {"lost": "a" * 32, "by": "b" * 32}, "its twin, PNode bbbbbbbb, continues"),
         ("twin_replaced", {"lost": "a" * 32, "by": ""}, "its pipeline stage is computed only once"),
-        ("pairing", {"peers": ["a" * 32]}, "what is on aaaaaaaa can be computed twice again"),
+        ("pairing", {"peers": ["a" * 32]}, "the pipeline stage on aaaaaaaa can get a twin again"),
         ("placed", PLACED | {"twins": {"a" * 32: "b" * 32}}, "placed 2 VNodes on 1 pair of PNodes from step 5"),
         (
             "updater_lost",

@@ -301,7 +301,7 @@ def test_a_session_without_a_commit_has_no_weights() -> None:
     fake.answers[ReadSession] = SessionFiles(
         session=answer.session, record=b"", definition=b"", entries=(), commits=(), token="right", rows_token=""
     )
-    with pytest.raises(NotFound, match="no commit yet"):
+    with pytest.raises(NotFound, match="no checkpoint yet"):
         read_weights(fake)
 
 

@@ -167,7 +167,7 @@ async def test_a_session_that_waits_is_a_problem_with_the_names_of_machines():
 
 
 async def test_nothing_is_asked_or_kept_when_nobody_looks(monkeypatch):
-    monkeypatch.setattr(watch, "LINGER", 1)
+    monkeypatch.setattr(watch, "LINGER_ROUNDS", 1)
     async with watch.DashboardFeed(Crowd()) as watching:
         for _ in range(2):
             async with aclosing(watching.states(keyed=True)) as states:

@@ -189,7 +189,7 @@ def test_an_imported_model_is_shown_by_the_name_that_was_typed(
         assert generated not in output, command
         assert "release-" not in output, command
     assert "started with the weights of release first" in invoke("session", "show", again).stdout
-    assert f"release first is taken back for model {NAME}" in invoke("events").stdout
+    assert f"release first is rolled back for model {NAME}" in invoke("events").stdout
     models = invoke("model", "list").stdout.partition("\n\n")[0]
     assert NAME in next(line for line in models.splitlines() if line.startswith(imported["network"][:12]))
     assert told(invoke("session", "show", again, "--json"))[0]["network_name"] == generated

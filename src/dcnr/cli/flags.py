@@ -27,10 +27,8 @@ def training_flags(*names: str) -> Callable[[Command], Command]:
 
 
 def headings(table: Mapping[str, str]) -> Callable[[Command], Command]:
-    """Orders a command's help by ``table``, which maps each heading to the names of its parameters, separated by spaces.
-
-    Training options follow under their declared heading. All other parameters come last, under "Options".
-    """
+    """Orders a command's help by ``table``, which maps each heading to the names of its parameters, separated by spaces. Training options
+    follow under their declared heading. All other parameters come last, under "Options"."""
 
     def decorate(command: Command) -> Command:
         rest, grouped = dict(inspect.signature(command, eval_str=True).parameters), []

@@ -95,7 +95,7 @@ def join(
         str | None,
         typer.Option(
             metavar="ADDR",
-            help="Serve a page about this machine, where you can pause it and change its limits. Without ADDR: 127.0.0.1:8001.",
+            help="Serve a dashboard, where you can pause this machine and change its limits. Without ADDR: 127.0.0.1:8001.",
         ),
     ] = None,
     defaults: Annotated[
@@ -127,7 +127,7 @@ def join(
     if lan and invite:
         raise UsageError("--lan finds a community by itself: leave out the invite")
     if group and (lan or invite):
-        raise UsageError("a member of a group only speaks to its leader, which joins the community: use --group alone")
+        raise UsageError("a group machine only speaks to its leader, which joins the community: use --group alone")
     given: dict[str, Any] = {
         "memory": memory,
         "threads": threads,
@@ -160,7 +160,7 @@ def join(
     restart_with = "join", f"--home={folder}"  # The home has the rest, and an invite may have come from standard input.
     if "group" in chosen:
         if http:
-            raise UsageError("a member of a group has no page: use --http at its leader")
+            raise UsageError("a group machine has no dashboard: use --http at its leader")
         secret, leader = parse_group(chosen["group"], options["lead"])
         _keep(folder, chosen)
         run_member(
@@ -174,17 +174,17 @@ def join(
             tell=_tell,
             restart_with=restart_with,
         )
-    found = _on_lan() if lan else _read(invite) if invite else _joined(folder)
+    target = _on_lan() if lan else _read(invite) if invite else _joined(folder)
     _keep(folder, chosen)
     say(
-        f"community {found.community[:12]}: starting this machine's PNode, home {folder}. It measures its speed first, which takes up to a minute"
+        f"community {target.community[:12]}: starting this machine's PNode, home {folder}. It measures its speed first, which takes up to a minute"
     )
     if again := [_typed(option, value) for option, value in kept.items() if chosen.get(option) == value]:
         say(f"as before: {' '.join(again)}. Other values replace these, and --defaults forgets them")
     with _page(page_at, folder) if page_at else nullcontext() as page:
         run_pnode(
             bootstrap=(),
-            invite=found,
+            invite=target,
             home=folder,
             low_priority=True,
             serving_threads=options["threads"],
@@ -199,7 +199,9 @@ def join(
 def _page_address(text: str) -> str:
     """Parses the dashboard's address. Raises :class:`UsageError` unless it is loopback, and :class:`Unavailable` if packages are missing."""
     if not is_local(address := parse_listen(text, "--http")):
-        raise UsageError(f"--http {text}: whoever reaches this page commands the PNode, so it needs a loopback address")
+        raise UsageError(
+            f"--http {text}: whoever reaches this dashboard commands the PNode, so it needs a loopback address"
+        )
     if not has_packages():
         raise Unavailable("--http needs more packages: pip install 'dcnr[http]'")
     return address
@@ -214,7 +216,7 @@ def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
     variables = dict(os.environ)  # The PNode sets some for its number of threads.
     with listening(address) as listener:
         found = address_of(address, listener)
-        say(f"this machine's page is at http://{found}/")
+        say(f"this machine's dashboard is at http://{found}/")
 
         def restart(memory_bytes: int, threads: int) -> None:
             memory = f"{round(memory_bytes / 2**20)}MiB"
@@ -288,7 +290,7 @@ def _on_lan() -> Invite:
 def _rate(text: str | None, option: str) -> float:
     rate = math.inf if text is None else parse_size(text, option)
     if rate < 1000:
-        raise UsageError(f"{option} {text}: expected at least 1K, because signs of life need some of it")
+        raise UsageError(f"{option} {text}: expected at least 1K, because keepalives need some of it")
     return rate
 
 
@@ -306,7 +308,7 @@ def _joined(folder: Path) -> Invite:
 
 @command
 def pause(
-    undo: Annotated[bool, typer.Option("--undo", help="Go on.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Resume work.")] = False,
     home: HomeOption = None,
 ) -> None:
     """Pause this machine's PNode. It hands over what it computes and takes nothing new, also after a restart."""

@@ -20,10 +20,7 @@ NetworkOption = Annotated[
         "machine, or the community that it has joined.",
     ),
 ]
-YesOption = Annotated[
-    bool,
-    typer.Option("--yes", help="Download a model without a question."),
-]
+YesOption = Annotated[bool, typer.Option("--yes", help="Download a model without asking.")]
 
 # --- of a recipe ---------------------------------------------------------------------------------------------
 
@@ -84,9 +81,7 @@ GroupOption = Annotated[
         help="Be no PNode, but lend memory and threads to the leader of a group, which prints this code.",
     ),
 ]
-MACHINE_NAME = (
-    "What others call this machine. Default: the host name, in a community two words that follow from its id."
-)
+MACHINE_NAME = "Name shown to others. Default: the host name; in a community, two words derived from its id."
 RELAY = (
     "Let PNodes that cannot be reached directly use this machine as a relay. It must be reachable itself; up to 100 Mbit/s in each "
     "direction for each of them."

@@ -30,11 +30,11 @@ async def in_background(work: Callable[[Progress], T], progress: Progress | None
     Unlike :func:`asyncio.to_thread`, the program can end while the thread still computes. If the call is cancelled, the
     work ends when it next reports progress. ``progress`` is called on that thread.
     """
-    left = threading.Event()
+    abandoned = threading.Event()
     future: Future[T] = Future()
 
-    def tell(doing: str, done: int, total: int) -> None:
-        if left.is_set():
+    def report(doing: str, done: int, total: int) -> None:
+        if abandoned.is_set():
             _ending.add(thread)
             raise Stopped("the caller no longer waits")
         if progress is not None:
@@ -42,7 +42,7 @@ async def in_background(work: Callable[[Progress], T], progress: Progress | None
 
     def run() -> None:
         try:
-            future.set_result(work(tell))
+            future.set_result(work(report))
         except BaseException as error:
             # The caller raises it.
             future.set_exception(error)
@@ -56,7 +56,7 @@ async def in_background(work: Callable[[Progress], T], progress: Progress | None
     try:
         return await asyncio.wrap_future(future)
     finally:
-        left.set()
+        abandoned.set()
 
 
 @atexit.register

@@ -35,7 +35,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """The loop's exception handler. It ignores gRPC's failure to deliver the result of a call that was canceled when its client was closed,
     which can surface in any loop of the process."""
     if not (isinstance(context.get("exception"), RuntimeError) and "PollerCompletionQueue" in context["message"]):
@@ -54,7 +54,7 @@ class LoopThread:
         self._process = os.getpid()
         self._all.add(self)
         self._loop = asyncio.new_event_loop()
-        self._loop.set_exception_handler(_report)
+        self._loop.set_exception_handler(_handle_exception)
         self._thread = threading.Thread(target=self._loop.run_forever, name="dcnr-client", daemon=True)
         self._thread.start()
 
@@ -132,7 +132,7 @@ class LoopThread:
 class Blocking(Generic[A]):
     """Base class of the blocking wrappers, whose methods run those of an asynchronous object on a :class:`LoopThread`."""
 
-    _twin: A
+    _wrapped: A
     _loop: LoopThread
 
     def __init_subclass__(cls) -> None:
@@ -146,9 +146,9 @@ def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callab
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._loop.run(method(self._twin, *args, **kwargs))
+        return self._loop.run(method(self._wrapped, *args, **kwargs))
 
-    return _described(call, method)
+    return _with_signature(call, method)
 
 
 def iterates(
@@ -158,9 +158,9 @@ def iterates(
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
-        return self._loop.iterate(method(self._twin, *args, **kwargs))
+        return self._loop.iterate(method(self._wrapped, *args, **kwargs))
 
-    return _described(call, method)
+    return _with_signature(call, method)
 
 
 def runs(
@@ -170,15 +170,15 @@ def runs(
 
     @wraps(method)
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> Run:
-        return Run(self._loop.run(method(self._twin, *args, **kwargs)), self._loop)
+        return Run(self._loop.run(method(self._wrapped, *args, **kwargs)), self._loop)
 
-    return _described(call, method)
+    return _with_signature(call, method)
 
 
-def _described(call: T, method: Callable[..., object]) -> T:
+def _with_signature(call: T, method: Callable[..., object]) -> T:
     """Gives ``call`` the signature of ``method`` with a blocking result type, for ``help``."""
-    found = inspect.signature(method)
-    shown = found.replace(return_annotation=str(found.return_annotation).replace("Async", ""))
+    signature = inspect.signature(method)
+    shown = signature.replace(return_annotation=str(signature.return_annotation).replace("Async", ""))
     call.__signature__ = shown  # type: ignore[attr-defined]
     return call
 
@@ -187,20 +187,20 @@ class Run(Blocking[AsyncRun]):
     """One training session. Iterate it for its events; see :class:`~dcnr.client.run.AsyncRun`."""
 
     def __init__(self, run: AsyncRun, loop: LoopThread) -> None:
-        self._twin = run
+        self._wrapped = run
         self._loop = loop
 
     @property
     def id(self) -> SessionId:
-        return self._twin.id
+        return self._wrapped.id
 
     @property
     def losses(self) -> Losses:
         """Loss per step, for the steps that this object has seen."""
-        return self._twin.losses
+        return self._wrapped.losses
 
     def __repr__(self) -> str:
-        return repr(self._twin).replace("Async", "", 1)
+        return repr(self._wrapped).replace("Async", "", 1)
 
     def __iter__(self) -> Generator[SessionEvent]:
         return self.events()
@@ -238,7 +238,7 @@ class Weights(Blocking[AsyncWeights]):
     """The weights of a model, VNode by VNode: see :class:`~dcnr.client.weights.AsyncWeights`."""
 
     def __init__(self, weights: AsyncWeights, loop: LoopThread) -> None:
-        self._twin = weights
+        self._wrapped = weights
         self._loop = loop
         self.name: str = weights.name
         self.step: int = weights.step
@@ -250,10 +250,10 @@ class Weights(Blocking[AsyncWeights]):
         self.licence: str = weights.licence
 
     def __repr__(self) -> str:
-        return repr(self._twin)
+        return repr(self._wrapped)
 
     def __iter__(self) -> Generator[dict[str, Array]]:
-        return self._loop.iterate(aiter(self._twin))
+        return self._loop.iterate(aiter(self._wrapped))
 
     read = waits(AsyncWeights.read)
     read_stored = waits(AsyncWeights.read_stored)
@@ -268,14 +268,14 @@ class Client(Blocking[AsyncClient]):
         async def open_client() -> AsyncClient:
             return AsyncClient(address, toolkit)
 
-        self._twin = self._loop.run(open_client())
+        self._wrapped = self._loop.run(open_client())
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of the network at {self.address}>"
 
     @property
     def address(self) -> str:
-        return self._twin.address
+        return self._wrapped.address
 
     def __enter__(self) -> Self:
         return self
@@ -284,7 +284,7 @@ class Client(Blocking[AsyncClient]):
         self.close()
 
     def close(self) -> None:
-        self._loop.run(self._twin.close())
+        self._loop.run(self._wrapped.close())
         self._loop.stop()
 
     train = runs(AsyncClient.train)
@@ -310,7 +310,7 @@ class Client(Blocking[AsyncClient]):
 
     def weights(self, name: str) -> Weights:
         """The weights of a release, a session or a model. See :meth:`AsyncClient.weights`."""
-        return Weights(self._loop.run(self._twin.weights(name)), self._loop)
+        return Weights(self._loop.run(self._wrapped.weights(name)), self._loop)
 
     add_data = waits(AsyncClient.add_data)
     dataset = waits(AsyncClient.dataset)
@@ -319,7 +319,7 @@ class Client(Blocking[AsyncClient]):
 
     def columns(self, ref: RowsRef) -> dict[str, Any]:
         """Read rows of a dataset with a token from :meth:`Run.files`: column to array of shape [rows, ...]."""
-        return self._loop.run(self._twin.data.columns(ref))
+        return self._loop.run(self._wrapped.data.columns(ref))
 
     status = waits(AsyncClient.status)
     mirrored = waits(AsyncClient.mirrored)

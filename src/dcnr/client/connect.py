@@ -53,9 +53,9 @@ class AsyncClient(ReleaseRequests):
 
         ``precision`` replaces the model's own, which makes it another model. It changes neither ``param_precision`` nor single nodes.
         """
-        return (await self._registered(model, precision))[0]
+        return (await self._register_model(model, precision))[0]
 
-    async def _registered(self, model: Model, precision: str) -> tuple[NetworkId, Definition]:
+    async def _register_model(self, model: Model, precision: str) -> tuple[NetworkId, Definition]:
         """Registers a model. Returns its id and its analyzed definition, which still knows which columns its file or code names."""
         definition: Definition
         match model:
@@ -169,7 +169,7 @@ class AsyncClient(ReleaseRequests):
         recipe = options.recipe()
         model_name = ""
         try:
-            network, definition = await self._registered(model, precision)
+            network, definition = await self._register_model(model, precision)
         except UnknownName:
             release = await self.named_release(str(model))
             if release is None:
@@ -177,17 +177,17 @@ class AsyncClient(ReleaseRequests):
             written = (await self.network(release.release.network))[1]
             if precision:  # Only of activations: the weights are there.
                 written = replace(written, param_precision=written.param_precision or written.precision)
-            network, definition = await self._registered(written, precision)
+            network, definition = await self._register_model(written, precision)
             init_from, model_name = init_from or release.id, release.model_name
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
-        fitting = DataFitter(client=self, written=definition, recipe=recipe, options=options, learned=learned)
+        fitter = DataFitter(client=self, written=definition, recipe=recipe, options=options, learned=learned)
         if isinstance(data, str) and not is_files(data):
-            dataset, choice = await fitting.stored(data)
+            dataset, choice = await fitter.stored(data)
         else:
-            dataset, choice = await fitting.added(self._toolkit, data, (await self.network(network))[1])
+            dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
         recipe = replace(recipe, columns=choice.columns)
         if options.epochs is not None:
             recipe = await self._with_epochs(recipe, options.epochs, network, dataset, told)
@@ -266,7 +266,7 @@ class AsyncClient(ReleaseRequests):
         """
         from dcnr.client import forward, rows
 
-        target, definition = await self._whose_weights(model)
+        target, definition = await self._resolve_target(model)
         if isinstance(inputs, str | Path):
             session = await rows.served(self, target)
             target = session.name if session else target
@@ -275,7 +275,7 @@ class AsyncClient(ReleaseRequests):
             raise UsageError("columns belong to files: give each array the name of its input", argument="columns")
         return await forward.run(self, target, forward.check(definition, inputs, self.limits))
 
-    async def _whose_weights(self, model: Model) -> tuple[str, Definition]:
+    async def _resolve_target(self, model: Model) -> tuple[str, Definition]:
         """Returns the id of the session, release or model that ``model`` means, and its definition. A new model is registered."""
         if isinstance(model, str) and not await asyncio.to_thread(Path(model).is_file):
             sessions = await self.sessions()

@@ -19,7 +19,7 @@ from dcnr.session.dataset import Column, Manifest, Shard, Split, kept_name, shar
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:
     """Returns the manifest of the converted copy, still with the original's shards. Class numbers that become floats are also kept."""
     labelled = {entry.column for entry in manifest.classes}
-    real = [column for column in manifest.stored if column.name in labelled - _whole(needed, manifest)]
+    real = [column for column in manifest.stored if column.name in labelled - _integer_columns(needed, manifest)]
     kept = {column.name: kept_name(column.name, column.name) for column in real}
     places = [*range(len(manifest.stored)), *map(manifest.stored.index, real)]
 
@@ -36,12 +36,12 @@ def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Mani
         ),
         train=split(manifest.train),
         validation=split(manifest.validation),
-        ignored=tuple(entry for entry in manifest.ignored if entry.column in _whole(needed, manifest)),
+        ignored=tuple(entry for entry in manifest.ignored if entry.column in _integer_columns(needed, manifest)),
         classes=tuple(sorted(classes, key=lambda entry: entry.column)),
     )
 
 
-def _whole(needed: Mapping[str, Column], manifest: Manifest) -> set[str]:
+def _integer_columns(needed: Mapping[str, Column], manifest: Manifest) -> set[str]:
     """Returns the names of the copy's integer columns."""
     return {column.name for column in manifest.stored if needed.get(column.name, column).dtype == "int64"}
 
@@ -61,9 +61,7 @@ async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
 
 async def converted(data: DataCalls, manifest: Manifest, plan: Manifest, on_progress: Progress | None) -> DatasetId:
     """Stores the planned copy of a dataset and returns its id. Only columns with another dtype are transferred; the others share shards.
-
-    Raises :class:`~dcnr.errors.InvalidData` if an integer would change.
-    """
+    Raises :class:`~dcnr.errors.InvalidData` if an integer would change."""
     given = {column.name: column for column in manifest.stored}
     changed = {
         place: given[column.name]

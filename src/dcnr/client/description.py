@@ -8,32 +8,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from dcnr.client.validation import evaluated_rows, scores
-from dcnr.session.events import (
-    REQUESTED,
-    CheckpointAbandoned,
-    CheckpointCommitted,
-    CheckpointDamaged,
-    CheckpointDropped,
-    Corrected,
-    Evaluated,
-    ExactnessLost,
-    Failed,
-    Finished,
-    Other,
-    Placed,
-    PNodeLost,
-    RecoveryPhase,
-    Replaying,
-    Resumed,
-    SessionEvent,
-    StepDone,
-    Stopped,
-    StoreIsFull,
-    Suspended,
-    VNodeMoved,
-    Waiting,
-    parse,
-)
+from dcnr.session import events as e
 from dcnr.session.notices import NOTICES, Level
 from dcnr.trust.verdict import FAILED
 
@@ -45,72 +20,74 @@ SPEED_SECONDS = 0.2
 """Shortest time over which throughput is averaged, because steps from before a client began to follow arrive in a burst."""
 _FIGURES = re.compile(r"(\d+%) of the predicted work at [^;]*")
 _LEVELS: dict[type, Level] = {
-    **dict.fromkeys((RecoveryPhase, CheckpointCommitted), Level.DETAIL),
-    **dict.fromkeys((PNodeLost, Corrected, CheckpointAbandoned, CheckpointDamaged, ExactnessLost), Level.WARNING),
-    **dict.fromkeys((Waiting, StoreIsFull, Failed), Level.ERROR),
+    **dict.fromkeys((e.RecoveryPhase, e.CheckpointCommitted), Level.DETAIL),
+    **dict.fromkeys(
+        (e.PNodeLost, e.Corrected, e.CheckpointAbandoned, e.CheckpointDamaged, e.ExactnessLost), Level.WARNING
+    ),
+    **dict.fromkeys((e.Waiting, e.StoreIsFull, e.Failed), Level.ERROR),
 }
 
 
-def describe(event: SessionEvent, details: bool = False) -> str | None:
+def describe(event: e.SessionEvent, details: bool = False) -> str | None:
     """Formats an event as a terminal line; ``None`` if it only matters to programs. ``details`` adds what a bug report needs."""
     match event:
-        case Placed():
+        case e.Placed():
             hosts = sorted(set(event.vnodes.values()))
             several = "s" * (len(hosts) > 1)
             count = f"{len(hosts)} pair{several} of PNodes" if event.twins else f"{len(hosts)} PNode{several}"
             start = f"from step {event.base_step}" if event.base_step else "from the beginning"
             return f"placed {len(event.vnodes)} VNodes on {count} {start}" + f" (log entry {event.index})" * details
-        case PNodeLost():
+        case e.PNodeLost():
             return f"PNode {event.peer[:8]} lost with {len(event.vnodes)} VNodes: {event.reason}"
-        case RecoveryPhase():
+        case e.RecoveryPhase():
             return f"recovery: {event.phase} {event.ms:,.1f} ms" if details else None
-        case Corrected():
+        case e.Corrected():
             unproven = (
                 f"; steps {event.unproven} to {event.first - 1} are kept without a proof" if event.unproven else ""
             )
             check = f" (`dcnr trust check {event.evidence[:12]}`)" if event.evidence else ""
             return f"step {event.step} does not count: {event.reason}{check}. Computing again from step {event.first}{unproven}"
-        case Replaying():
+        case e.Replaying():
             return f"replaying steps {event.first} to {event.last}"
-        case CheckpointCommitted():
+        case e.CheckpointCommitted():
             return f"checkpoint of step {event.step} committed ({event.size_bytes / (1 << 20):.1f} MiB)"
-        case CheckpointAbandoned():
+        case e.CheckpointAbandoned():
             return f"checkpoint of step {event.step} abandoned: {event.reason}"
-        case StoreIsFull():
+        case e.StoreIsFull():
             return f"checkpoints wait for space: {event.reason}"
-        case CheckpointDamaged():
+        case e.CheckpointDamaged():
             return f"checkpoint of step {event.step} is discarded, an older one is used: {event.reason}"
-        case Evaluated():
-            told = scores(event)
+        case e.Evaluated():
+            texts = scores(event)
             if event.perplexity is not None and event.top_k is None:
                 # Few want to know the accuracy of a language model; it is in the JSON data.
-                told.pop("accuracy", None)
-            figures = "".join(f", {name} {value}" for name, value in told.items())
+                texts.pop("accuracy", None)
+            figures = "".join(f", {name} {value}" for name, value in texts.items())
             return f"validation loss {event.loss:.4f}{figures} at step {event.step} ({evaluated_rows(event)})"
-        case ExactnessLost(old=""):
+        case e.ExactnessLost(old=""):
             return (
                 "the PNodes are of several numeric classes: the last bits of results depend on which of them computes"
             )
-        case ExactnessLost():
+        case e.ExactnessLost():
             classes = f" ({event.new[:8]} in place of {event.old[:8]})" * details
             return f"the PNodes are of another numeric class{classes}: the last bits of results may differ from now on"
-        case Waiting():
+        case e.Waiting():
             return f"waiting: {event.reason}"
-        case Resumed():
+        case e.Resumed():
             return f"resumed at step {event.step}"
-        case Suspended():
+        case e.Suspended():
             return f"suspended at step {event.step}: {event.reason}"
-        case Stopped():
+        case e.Stopped():
             return (
                 f"stopped; the last checkpoint is of step {event.step}"
                 if event.step
                 else "stopped without a checkpoint"
             )
-        case Failed():
+        case e.Failed():
             return f"failed: {event.reason}"
-        case Finished():
+        case e.Finished():
             return f"finished {event.step} steps, loss {event.loss:.4f}"
-        case Other(name=name) if name in NOTICES and NOTICES[name].followed:
+        case e.Other(name=name) if name in NOTICES and NOTICES[name].followed:
             return NOTICES[name].text(event.values)
         case _:
             return None
@@ -118,20 +95,20 @@ def describe(event: SessionEvent, details: bool = False) -> str | None:
 
 def explain(kind: str, data: str) -> tuple[Level, str]:
     """Returns the severity and the message of an entry of the event log, whose JSON is ``data``. An unknown kind has no message."""
-    match event := parse(kind, data):
-        case Other() if kind in NOTICES:
+    match event := e.parse(kind, data):
+        case e.Other() if kind in NOTICES:
             failed = event.values.get("result") == FAILED
             return Level.WARNING if failed else NOTICES[kind].level, NOTICES[kind].text(event.values)
-        case StepDone():
+        case e.StepDone():
             return Level.DETAIL, f"step {event.step} is done, loss {event.loss:.4f}"
-        case VNodeMoved():
+        case e.VNodeMoved():
             return Level.DETAIL, f"VNode {event.vnode} moved from {event.source[:8]} to {event.target[:8]}"
-        case CheckpointDropped():
+        case e.CheckpointDropped():
             return Level.DETAIL, f"the checkpoint of step {event.step} is deleted"
-        case Suspended() if event.reason != REQUESTED:
+        case e.Suspended() if event.reason != e.REQUESTED:
             return Level.ERROR, describe(event) or ""
         case _:
-            return _LEVELS.get(type(event), Level.INFO), describe(event, isinstance(event, RecoveryPhase)) or ""
+            return _LEVELS.get(type(event), Level.INFO), describe(event, isinstance(event, e.RecoveryPhase)) or ""
 
 
 def plain_reasons(why: str) -> str:
@@ -144,20 +121,22 @@ class EventFormatter:
 
     def __init__(self, details: bool = False) -> None:
         self._details = details
-        self._moved: list[VNodeMoved] = []
+        self._moved: list[e.VNodeMoved] = []
         self._recovery_ms = 0.0
 
-    def lines(self, event: SessionEvent) -> list[str]:
-        if isinstance(event, VNodeMoved):
+    def lines(self, event: e.SessionEvent) -> list[str]:
+        if isinstance(event, e.VNodeMoved):
             self._moved.append(event)
             return []
-        told = [*self._moves(), describe(event, self._details)]
-        if isinstance(event, RecoveryPhase) and not self._details:
+        texts = [*self._moves(), describe(event, self._details)]
+        if isinstance(event, e.RecoveryPhase) and not self._details:
             self._recovery_ms = event.ms + (0.0 if event.phase == FIRST_PHASE else self._recovery_ms)
             if event.phase == LAST_PHASE:
-                told.append(f"recovered: the interrupted step is done, {self._recovery_ms / 1000:.1f} s after the loss")
+                texts.append(
+                    f"recovered: the interrupted step is done, {self._recovery_ms / 1000:.1f} s after the loss"
+                )
         self._moved = []
-        return [line for line in told if line is not None]
+        return [line for line in texts if line is not None]
 
     def _moves(self) -> Iterator[str]:
         whys = {(move.source, move.target): move.why for move in self._moved}
@@ -181,14 +160,14 @@ class Meter:
         """Unit of the throughput: ``tokens`` or, if the model does not predict any, ``rows``."""
         self._recent: deque[tuple[float, int]] = deque(maxlen=SPEED_STEPS + 1)
 
-    def take(self, event: SessionEvent) -> None:
+    def take(self, event: e.SessionEvent) -> None:
         match event:
-            case StepDone():
+            case e.StepDone():
                 self.step, self.loss = event.step, event.loss
                 self.unit = "rows" if event.rows else "tokens"
                 if event.step > self._done:
                     self._recent.append((time.monotonic(), event.rows or event.tokens))
-            case Evaluated():
+            case e.Evaluated():
                 self.validation = event.loss
             case _:
                 pass

@@ -26,10 +26,8 @@ Array = np.ndarray[Any, Any]
 
 
 class Outputs(dict[str, Array]):
-    """The result of a forward pass: output name to array [rows, ...]. Outputs in bfloat16, which numpy lacks, are float32.
-
-    ``session`` and ``step`` say whose weights were used; step 0 = initial weights.
-    """
+    """The result of a forward pass: output name to array [rows, ...]. Outputs in bfloat16, which numpy lacks, are float32. ``session`` and
+    ``step`` say whose weights were used; step 0 = initial weights."""
 
     session: str = ""
     step: int = 0

@@ -26,7 +26,7 @@ class OrchestratorPool:
         self._addresses = [a for part in address.split(",") if (a := part.strip())] or [address]
         self._connections: dict[str, tuple[Calls, DataCalls]] = {}
         """Open connections by address, including former ones, which running calls may still need."""
-        self._silent: dict[str, float] = {}
+        self._hung_until: dict[str, float] = {}
         """Addresses of orchestrators that hang, with the loop's time until which they are not asked again."""
         self._asked_for_others = False
         self._open(self._addresses[0])
@@ -53,20 +53,18 @@ class OrchestratorPool:
             try:
                 reply = await self._calls.call(message)
                 if isinstance(reply, Refusal):
-                    raise _refused(reply)
+                    raise _error_of(reply)
             except (Unreachable, NotOwner) as error:
-                if not await self._turn(message, error, address, tried):
+                if not await self._fail_over(message, error, address, tried):
                     raise
                 continue
             if not isinstance(reply, kind):
                 raise ProtocolError(f"{type(message).__name__} was answered by {type(reply).__name__}")
             return reply
 
-    async def _turn(self, message: Message, error: Unreachable | NotOwner, address: str, tried: set[str]) -> bool:
-        """Fails over from ``address`` to an orchestrator that this call has not tried. Returns ``False`` if none is left.
-
-        Another call may have switched already, so the current orchestrator is not always the one that was asked.
-        """
+    async def _fail_over(self, message: Message, error: Unreachable | NotOwner, address: str, tried: set[str]) -> bool:
+        """Fails over from ``address`` to an orchestrator that this call has not tried. Returns ``False`` if none is left. Another call may
+        have switched already, so the current orchestrator is not always the one that was asked."""
         tried.add(address)
         if isinstance(error, NotOwner):
             await self._learn_owner(address, str(getattr(message, "session", "")))
@@ -80,7 +78,7 @@ class OrchestratorPool:
 
     def _hangs(self, address: str) -> bool:
         """Whether this orchestrator recently stopped answering."""
-        return self._silent.get(address, 0.0) > asyncio.get_running_loop().time()
+        return self._hung_until.get(address, 0.0) > asyncio.get_running_loop().time()
 
     async def _learn_owner(self, address: str, session: str) -> None:
         """Ask an orchestrator for the session's owner, and use the owner's addresses first."""
@@ -98,11 +96,13 @@ class OrchestratorPool:
             begun, address = False, self.address
             try:
                 async with (
-                    aclosing(self._watched(message)) if watched else nullcontext(self._calls.stream(message)) as replies
+                    aclosing(self._stream_with_keepalive(message))
+                    if watched
+                    else nullcontext(self._calls.stream(message)) as replies
                 ):
                     async for reply in replies:
                         if isinstance(reply, Refusal):
-                            raise _refused(reply)
+                            raise _error_of(reply)
                         begun = True
                         yield reply
             except (Unreachable, NotOwner) as error:
@@ -110,7 +110,7 @@ class OrchestratorPool:
                 # orchestrator hangs, the caller must restart at another one.
                 if begun and not self._hangs(address):
                     raise
-                if not await self._turn(message, error, address, tried) or begun:
+                if not await self._fail_over(message, error, address, tried) or begun:
                     raise
             else:
                 return
@@ -124,7 +124,7 @@ class OrchestratorPool:
                 self._asked_for_others = True
                 self._addresses += [address for address in status.others if address not in self._addresses]
 
-    async def _watched(self, message: Message) -> AsyncGenerator[Message]:
+    async def _stream_with_keepalive(self, message: Message) -> AsyncGenerator[Message]:
         """Streams replies with keepalive pings, because a hung process or a sleeping machine does not close its connections. Raises
         :class:`Unreachable` after one lease of silence, when another orchestrator takes the session over."""
         address, calls, patience_s = self.address, self._calls, self._limits.lease_s / 2
@@ -138,7 +138,7 @@ class OrchestratorPool:
                             await calls.call(GetStatus())
                     except (TimeoutError, Unreachable) as error:
                         if not coming.done():
-                            self._silent[address] = asyncio.get_running_loop().time() + self._limits.lease_s
+                            self._hung_until[address] = asyncio.get_running_loop().time() + self._limits.lease_s
                             raise Unreachable(f"the orchestrator at {address} stopped responding") from error
             finally:
                 # For a task that has failed while this one was cancelled, this also keeps asyncio from logging the exception.
@@ -150,22 +150,21 @@ class OrchestratorPool:
             yield reply
 
     async def query(self, session: str) -> tuple[SessionInfo, ...]:
-        """Returns the state of a session ('' = of all) from its owner or, if that does not answer, from the log, which only has
-        checkpoints."""
+        """Returns the state of a session ('' = of all) from its owner or, if that is silent, from the log, which only has checkpoints."""
         found = (await self.expect(SessionQuery(session=session), SessionList)).sessions
         elsewhere = {i.owner_addresses[0] for i in found if i.owner_addresses and self.address not in i.owner_addresses}
-        told: dict[str, SessionInfo] = {}
+        from_owners: dict[str, SessionInfo] = {}
         for address in sorted(elsewhere):
             calls, _ = self._connection(address)
             with contextlib.suppress(DCNRError, TimeoutError):
                 async with asyncio.timeout(self._limits.dial_timeout_s):
                     reply = await calls.call(SessionQuery(session=session))
                 if isinstance(reply, SessionList):
-                    told |= {i.session: i for i in reply.sessions if address in i.owner_addresses}
-        return tuple(told.get(i.session, i) for i in found)
+                    from_owners |= {i.session: i for i in reply.sessions if address in i.owner_addresses}
+        return tuple(from_owners.get(i.session, i) for i in found)
 
 
-def _refused(refusal: Refusal) -> DCNRError:
+def _error_of(refusal: Refusal) -> DCNRError:
     """The error that a refusal names; :class:`Refused` if this version does not have its class."""
     kind = getattr(dcnr.errors, refusal.kind, None)
     if isinstance(kind, type) and issubclass(kind, dcnr.errors.InvalidNetwork):

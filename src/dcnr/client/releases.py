@@ -99,7 +99,7 @@ class ReleaseRequests(Requests):
             licence=pretrained.licence,
             origin=pretrained.origin,
         )
-        return await self._made(m.CreateRelease(description=release.to_bytes()), "checking", on_progress)
+        return await self._await_release(m.CreateRelease(description=release.to_bytes()), "checking", on_progress)
 
     async def promote(self, source: str, name: str = "", on_progress: Progress | None = None) -> ReleaseInfo:
         """Make a release of a session's checkpoint, and the current one of its model.
@@ -109,10 +109,14 @@ class ReleaseRequests(Requests):
         """
         if not name:
             release = await self._promotable(source)
-            return await self._made(m.PromoteSession(session="", step=0, release=release), "promoting", on_progress)
+            return await self._await_release(
+                m.PromoteSession(session="", step=0, release=release), "promoting", on_progress
+            )
         check_release_name(name)
         session, step = await self._checkpoint(source)
-        return await self._made(m.PromoteSession(session=session, step=step, release=name), "copying", on_progress)
+        return await self._await_release(
+            m.PromoteSession(session=session, step=step, release=name), "copying", on_progress
+        )
 
     async def _promotable(self, source: str) -> str:
         """Resolves ``source`` to the name of an existing release. Raises :class:`UsageError` for a session, whose release needs a new name."""
@@ -120,14 +124,14 @@ class ReleaseRequests(Requests):
             return (await self.release(source)).release.name
         except UnknownName as error:
             try:
-                await self._trained(checkpoint_named(source)[0])
+                await self._find_session(checkpoint_named(source)[0])
             except UnknownName:
                 raise UnknownName(
                     f"there is no release or session {source!r}: `dcnr model list` and `dcnr session list` show all"
                 ) from error
         raise UsageError(f"name is missing: {source!r} is a session, so choose a name for its release", argument="name")
 
-    async def _trained(self, name: str) -> m.SessionInfo:
+    async def _find_session(self, name: str) -> m.SessionInfo:
         """Finds a session by name, or else the newest session with a checkpoint of the model of that name."""
         try:
             return await self.find(name)
@@ -137,12 +141,12 @@ class ReleaseRequests(Requests):
     async def _checkpoint(self, source: str) -> tuple[str, int]:
         """Resolves ``SESSION[@STEP]`` to a session id and a step, by default that of the newest checkpoint."""
         session, step = checkpoint_named(source)
-        info = await self._trained(session)
+        info = await self._find_session(session)
         if step is None and info.committed_step == 0:
             raise NotFound(f"session {info.session} has no checkpoint yet")
         return info.session, info.committed_step if step is None else step
 
-    async def _made(self, request: m.Message, what: str, on_progress: Progress | None) -> ReleaseInfo:
+    async def _await_release(self, request: m.Message, what: str, on_progress: Progress | None) -> ReleaseInfo:
         async with aclosing(self.stream(request)) as replies:
             async for reply in replies:
                 assert isinstance(reply, m.ReleaseProgress)
@@ -181,15 +185,14 @@ class ReleaseRequests(Requests):
         return (await self.expect(m.DeleteRelease(release=id), m.ReleaseDeleted)).release
 
     async def weights(self, name: str) -> AsyncWeights:
-        """The weights of a release, of a session (``SESSION[@STEP]``, even while it runs), or of a model's newest session with a
-        checkpoint."""
+        """The weights of a release, a session (``SESSION[@STEP]``, even while it runs), or a model's newest session with a checkpoint."""
         session, step = checkpoint_named(name)
         found = await (self.trained(session) if step is None else self.find(session))
         if isinstance(found, ReleaseInfo):
-            return await self._released(found)
-        return await self._of_session(found, found.committed_step if step is None else step)
+            return await self._release_weights(found)
+        return await self._session_weights(found, found.committed_step if step is None else step)
 
-    async def _released(self, info: ReleaseInfo) -> AsyncWeights:
+    async def _release_weights(self, info: ReleaseInfo) -> AsyncWeights:
         release = info.release
 
         async def load(vnode: VNodeId) -> bytes:
@@ -207,7 +210,7 @@ class ReleaseRequests(Requests):
             licence=release.licence,
         )
 
-    async def _of_session(self, info: m.SessionInfo, step: int) -> AsyncWeights:
+    async def _session_weights(self, info: m.SessionInfo, step: int) -> AsyncWeights:
         run = AsyncRun(self, info.session)
         record = Record.from_bytes(info.record)
         weights = await run.weights(step)

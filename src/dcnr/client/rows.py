@@ -31,10 +31,8 @@ async def served(client: Requests, target: str) -> Learned | None:
 def read(
     toolkit: Toolkit, path: Path, definition: Definition, session: Learned | None, wanted: Wanted
 ) -> Mapping[str, Any]:
-    """Reads a file into an array for each input that the outputs need. ``wanted``: the user's choices of columns, as in training.
-
-    Raises :class:`UsageError` for a choice that means nothing, and :class:`InvalidData` if a column is missing or cannot be read.
-    """
+    """Reads a file into an array for each input that the outputs need. ``wanted``: the user's choices of columns, as in training. Raises
+    :class:`UsageError` for a choice that means nothing, and :class:`InvalidData` if a column is missing or cannot be read."""
     inputs = needed(definition)
     trained = applied(definition, session.columns if session else ())
     reads = {entry.name: entry.column for entry in trained.inputs}

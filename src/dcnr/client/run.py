@@ -21,20 +21,9 @@ from dcnr.model.graph import from_canonical_json
 from dcnr.model.metrics import is_entropy, perplexity
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import SessionFiles
+from dcnr.session import events as e
 from dcnr.session.checkpoint import CheckpointManifest
-from dcnr.session.events import (
-    LAST_KINDS,
-    Failed,
-    Finished,
-    Placed,
-    SessionEvent,
-    StepDone,
-    Stopped,
-    StoreIsFull,
-    Suspended,
-    Waiting,
-    parse,
-)
+from dcnr.session.events import SessionEvent
 from dcnr.session.log import manifest_key, object_key
 from dcnr.session.record import Record
 
@@ -92,7 +81,7 @@ class AsyncRun:
             async with contextlib.aclosing(self.events(done)) as events:
                 with contextlib.suppress(SessionFailed):
                     async for event in events:
-                        if isinstance(event, StepDone) and event.step >= info.step:
+                        if isinstance(event, e.StepDone) and event.step >= info.step:
                             break
         return self.losses
 
@@ -106,7 +95,7 @@ class AsyncRun:
         last: SessionEvent | None = None
         limits = self._client.limits
         pause_s, away_s = limits.redial_first_s, 0.0
-        away = Waiting(reason=f"no orchestrator answers; trying again for up to {limits.client_patience_s:g} s")
+        away = e.Waiting(reason=f"no orchestrator answers; trying again for up to {limits.client_patience_s:g} s")
         while True:
             try:
                 async for record in self._client.stream(
@@ -114,27 +103,27 @@ class AsyncRun:
                 ):
                     assert isinstance(record, m.EventRecord)
                     pause_s, away_s = limits.redial_first_s, 0.0
-                    event = parse(record.kind, record.data)
-                    if isinstance(event, StepDone):
+                    event = e.parse(record.kind, record.data)
+                    if isinstance(event, e.StepDone):
                         if event.step <= seen:
                             continue
                         seen = event.step
                         self.losses[event.step] = event.loss
                         self.standing = f"step {event.step}, loss {event.loss:.4f}"
                     # Each stream begins with the placement, and with what the session waits for.
-                    if isinstance(event, Placed):
+                    if isinstance(event, e.Placed):
                         if event.index <= placed:
                             continue
                         placed = event.index
-                    if isinstance(event, Waiting | StoreIsFull) and event == last:
+                    if isinstance(event, e.Waiting | e.StoreIsFull) and event == last:
                         continue
                     last = event
-                    if record.kind in LAST_KINDS:
+                    if record.kind in e.LAST_KINDS:
                         self.standing = describe(event) or ""
                     yield event
-                    if isinstance(event, Failed):
+                    if isinstance(event, e.Failed):
                         raise SessionFailed(_failure(event))
-                    if record.kind in LAST_KINDS:
+                    if record.kind in e.LAST_KINDS:
                         return
                 # The stream ended without a final event: the session had already ended, or the orchestrator is gone.
                 info = await self.info()
@@ -149,7 +138,7 @@ class AsyncRun:
                 if info.state in ENDED_STATES:
                     end = last_event(info)
                     yield end
-                    if isinstance(end, Failed):
+                    if isinstance(end, e.Failed):
                         raise SessionFailed(_failure(end))
                     return
             await asyncio.sleep(pause_s)
@@ -233,7 +222,7 @@ class AsyncRun:
         """The manifest of the checkpoint of ``step``; ``None`` = of the newest. Raises :class:`NotFound`."""
         commits = [c for c in files.commits if step is None or c.step == step]
         if not commits:
-            what = "no commit yet" if step is None else f"no commit of step {step}"
+            what = "no checkpoint yet" if step is None else f"no checkpoint of step {step}"
             raise NotFound(f"session {self.id} has {what}")
         commit = commits[-1]
         data = await self._client.data.get_dataset_object(manifest_key(files.session, commit.manifest), files.token)
@@ -309,16 +298,16 @@ def last_event(info: m.SessionInfo) -> SessionEvent:
     """The final event of a session, made from its state."""
     match info.state:
         case "finished":
-            return Finished(step=info.step, loss=info.loss)
+            return e.Finished(step=info.step, loss=info.loss)
         case "stopped":
-            return Stopped(step=info.committed_step)
+            return e.Stopped(step=info.committed_step)
         case "suspended":
-            return Suspended(step=info.step, reason=info.reason)
+            return e.Suspended(step=info.step, reason=info.reason)
         case "failed":
-            return Failed(step=info.step, vnode="", reason=info.reason)
+            return e.Failed(step=info.step, vnode="", reason=info.reason)
         case other:
             raise ProtocolError(f"session state {other!r} is not a final state")
 
 
-def _failure(event: Failed) -> str:
+def _failure(event: e.Failed) -> str:
     return f"session failed: {event.reason}"

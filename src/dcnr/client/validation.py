@@ -28,18 +28,18 @@ class Validation:
     held_out: int | None = None
 
 
-def scores(found: Evaluated | Validation) -> dict[str, str]:
+def scores(result: Evaluated | Validation) -> dict[str, str]:
     """Formats the metrics of an evaluation besides its loss, by name."""
-    told = {}
-    if found.perplexity is not None:
-        told["perplexity"] = f"{found.perplexity:,.2f}"
-    if found.accuracy is not None:
-        told["accuracy"] = f"{found.accuracy:.2%}"
-    if found.top_k_accuracy is not None:
-        told[f"top-{found.top_k} accuracy"] = f"{found.top_k_accuracy:.2%}"
-    return told
+    formatted = {}
+    if result.perplexity is not None:
+        formatted["perplexity"] = f"{result.perplexity:,.2f}"
+    if result.accuracy is not None:
+        formatted["accuracy"] = f"{result.accuracy:.2%}"
+    if result.top_k_accuracy is not None:
+        formatted[f"top-{result.top_k} accuracy"] = f"{result.top_k_accuracy:.2%}"
+    return formatted
 
 
-def evaluated_rows(found: Evaluated | Validation) -> str:
+def evaluated_rows(result: Evaluated | Validation) -> str:
     """Formats how many of the validation examples an evaluation used."""
-    return f"{found.rows} rows" if found.held_out is None else f"{found.rows} of {found.held_out} rows"
+    return f"{result.rows} rows" if result.held_out is None else f"{result.rows} of {result.held_out} rows"

@@ -14,10 +14,8 @@ from dcnr.session.dataset import Manifest, shard_key
 
 
 def check_values(network: Network, columns: Pairs, manifest: Manifest, objects: Mapping[str, bytes]) -> None:
-    """Check the columns of a table that ``network`` reads as tokens or as classes; ``objects`` has its shards.
-
-    Raises :class:`InvalidData` for the first column with a number that the model does not have.
-    """
+    """Check the columns of a table that ``network`` reads as tokens or as classes; ``objects`` has its shards. Raises :class:`InvalidData`
+    for the first column with a number that the model does not have."""
     definition = applied(network.definition, columns)
     for what, kind, column, count, ignored in (*_tokens(network, definition), *_classes(network, definition)):
         found = _range(manifest, column, ignored, objects)

@@ -25,10 +25,8 @@ _WEIGHT = "param."
 
 @dataclass(slots=True, kw_only=True)
 class AsyncWeights:
-    """The weights of a release or a checkpoint, with its tokenizer and generation defaults. Iterating loads one VNode at a time.
-
-    Weights that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values.
-    """
+    """The weights of a release or a checkpoint, with its tokenizer and generation defaults. Iterating loads one VNode at a time. Weights
+    that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values."""
 
     name: str
     """Name of the release, or id of the session."""

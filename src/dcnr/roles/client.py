@@ -48,11 +48,11 @@ class NumpyDataClient(DataClient):
         self._tunnels: Tunnels | None = None
         self._member: NumpyDataClient | None = self if security else None
         """The authenticated client for inference requests. A community's PNodes only serve members, even if its orchestrator is local."""
-        self._becoming = asyncio.Lock()
+        self._member_lock = asyncio.Lock()
         super().__init__(address, self._arrays, channels=self._routed)
 
     async def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
-        async with self._becoming:
+        async with self._member_lock:
             if self._member is None:
                 self._member = await self._as_member()
         async with aclosing(self._member._answer(addresses, question)) as parts:
@@ -229,7 +229,7 @@ def _toolkit(data_from: Sequence[str]) -> Toolkit:
     return replace(TOOLKIT, prepare=partial(_prepare, data_from=data_from)) if data_from else TOOLKIT
 
 
-def _place(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
+def _resolve_address(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
     """Returns the orchestrators' addresses, and the toolkit, which in a community authenticates with the user's key."""
     from dcnr.roles.process import client_key, joined_home
 
@@ -263,12 +263,12 @@ def connect(address: str, *, data_from: Sequence[str] = ()) -> Client:
 
     ``data_from``: hosts with private addresses from which data may be read, as ``HOST`` or ``HOST:PORT``.
     """
-    return Client(*_place(address, _toolkit(data_from)))
+    return Client(*_resolve_address(address, _toolkit(data_from)))
 
 
 def connect_async(address: str, *, data_from: Sequence[str] = ()) -> AsyncClient:
     """``dcnr.AsyncClient``: the asynchronous form of :func:`connect`; call it inside a running loop."""
-    return AsyncClient(*_place(address, _toolkit(data_from)))
+    return AsyncClient(*_resolve_address(address, _toolkit(data_from)))
 
 
 def local(

@@ -44,9 +44,9 @@ class _TrackedCalls:
 class _TaskRunner:
     """Reads tasks from ``file`` and writes their results. Microbatches run on a thread pool, all other tasks on the thread of :meth:`run`."""
 
-    def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, told: BinaryIO) -> None:
-        self._executor, self._table, self._file, self._told = executor, table, file, told
-        self._telling = threading.Lock()
+    def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, results: BinaryIO) -> None:
+        self._executor, self._table, self._file, self._results = executor, table, file, results
+        self._write_lock = threading.Lock()
         self._threads = 0
         self._waiting: dict[int, Any] = {}
         self._microbatches: SimpleQueue[int] = SimpleQueue()
@@ -54,7 +54,7 @@ class _TaskRunner:
 
     def run(self, threads: int) -> None:
         """Runs tasks until the session is closed."""
-        self._have_threads(threads)
+        self._grow_pool(threads)
         threading.Thread(target=self._listen, name="tasks", daemon=True).start()
         while not self._run_next(self._others):
             pass
@@ -64,9 +64,9 @@ class _TaskRunner:
         while True:
             threading.Event().wait(LIMITS.worker_check_s)
             if waiting:
-                self._tell(frames.ALIVE, 0, b"")
+                self._send(frames.ALIVE, 0, b"")
 
-    def _have_threads(self, count: int) -> None:
+    def _grow_pool(self, count: int) -> None:
         for _ in range(self._threads, count):
             threading.Thread(target=self._compute, name="microbatch", daemon=True).start()
             self._threads += 1
@@ -77,12 +77,12 @@ class _TaskRunner:
             if kind == frames.END:
                 # dict.pop is atomic, so either this thread or the one that computes gets the task.
                 if self._waiting.pop(task, None) is not None:
-                    self._tell(frames.END, task, _failure("cancelled"))
+                    self._send(frames.END, task, _failure("cancelled"))
                 continue
-            what = self._waiting[task] = tasks.unpack(data, self._keep)
-            if isinstance(what, tasks.Open):  # In a group, most of them wait for other machines.
-                self._have_threads(what.window)
-            (self._microbatches if isinstance(what, tasks.Microbatch) else self._others).put(task)
+            request = self._waiting[task] = tasks.unpack(data, self._keep)
+            if isinstance(request, tasks.Open):  # In a group, most of them wait for other machines.
+                self._grow_pool(request.window)
+            (self._microbatches if isinstance(request, tasks.Microbatch) else self._others).put(task)
         os._exit(0)
 
     def _keep(self, shape: tuple[int, ...], dtype: str, data: memoryview) -> TensorRef:
@@ -97,27 +97,27 @@ class _TaskRunner:
     def _run_next(self, queue: SimpleQueue[int]) -> bool:
         """Runs the next task of a queue and reports its result. Returns whether it has closed the session."""
         task = queue.get()
-        what = self._waiting.pop(task, None)
-        if what is None:
+        request = self._waiting.pop(task, None)
+        if request is None:
             return False
-        done = outcome(self._executor, task, what)
-        if isinstance(what, tasks.Microbatch):
-            for column in what.columns:
+        done = outcome(self._executor, task, request)
+        if isinstance(request, tasks.Microbatch):
+            for column in request.columns:
                 self._table.release(column.handle)
-        closed = isinstance(what, tasks.Close)
+        closed = isinstance(request, tasks.Close)
         if isinstance(done, Computed):
-            self._tell(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
+            self._send(frames.STATE if closed else frames.DATA, task, tasks.pack(done.result, self._view))
         else:
-            self._tell(frames.END, task, _failure(done.reason, done.vnode or ""))
+            self._send(frames.END, task, _failure(done.reason, done.vnode or ""))
         return closed
 
     def _view(self, ref: TensorRef) -> memoryview:
         return self._table.backend.view(self._table.get(ref.handle))
 
-    def _tell(self, kind: int, task: int, data: bytes) -> None:
-        with self._telling:
-            self._told.write(frames.pack(kind, task, data))
-            self._told.flush()
+    def _send(self, kind: int, task: int, data: bytes) -> None:
+        with self._write_lock:
+            self._results.write(frames.pack(kind, task, data))
+            self._results.flush()
 
 
 def _failure(reason: str, vnode: str = "") -> bytes:
@@ -127,7 +127,7 @@ def _failure(reason: str, vnode: str = "") -> bytes:
 def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the PNode, which then ends this process.
     threads, kernels, home = sys.argv[1:]
-    with os.fdopen(os.dup(1), "wb") as told:
+    with os.fdopen(os.dup(1), "wb") as results:
         os.dup2(2, 1)  # What libraries print must not come between the results.
         from dcnr.compute import environment
         from dcnr.model.io import node_packages
@@ -145,7 +145,7 @@ def main() -> int:
         executor = ModelExecutor(
             table, HomeObjects(Path(home)), lambda to: _TrackedCalls(connect(Path(home), to), waiting)
         )
-        worker = _TaskRunner(executor, table, sys.stdin.buffer, told)
+        worker = _TaskRunner(executor, table, sys.stdin.buffer, results)
         threading.Thread(target=worker.keep_alive, args=(waiting,), name="keepalive", daemon=True).start()
         worker.run(int(threads))
     os._exit(0)  # Threads may still wait, and unloading torch takes a second.

@@ -39,14 +39,14 @@ async def lead(
     from dcnr.runtime.keys import open_secret
     from dcnr.transport.grpc.group import Leader, Secret
 
-    def told(members: tuple[Member, ...]) -> None:
+    def on_change(members: tuple[Member, ...]) -> None:
         lent = sum(member.memory_bytes for member in members)
         count = f"{len(members) + 1} machines" if members else "no other machine"
         tell(f"this group has {count}, and {mb(own.memory_bytes + lent)}")
         changed(members)
 
     secret = open_secret(home / SECRET)
-    leader = Leader(Secret(secret), own, told)
+    leader = Leader(Secret(secret), own, on_change)
     port, host = await leader.listen(address), address.rpartition(":")[0]
     host = socket.gethostname() if host in ("0.0.0.0", "[::]") else host
     tell(f"other machines of this local network join its group with:  dcnr join --group {secret}@{host}:{port}")
@@ -112,7 +112,7 @@ def run_member(
         def accepted() -> None:
             nonlocal waits
             waits = False
-            tell(f"this machine is a member of the group of {leader}, and lends it {mb(own.memory_bytes)}")
+            tell(f"this machine is in the group of {leader}, and lends it {mb(own.memory_bytes)}")
 
         while True:
             try:

@@ -235,10 +235,8 @@ class Membership:
 
 
 async def join_first(folder: HomeFolder, invite: Invite, http_proxy: str, environment: Mapping[str, str]) -> None:
-    """Join a community before anything that takes long, so that the volunteer does not wait for a refusal.
-
-    If no orchestrator answers soon, the PNode goes on trying when it runs. Raises :class:`NotAdmitted`.
-    """
+    """Join a community before anything that takes long, so that the volunteer does not wait for a refusal. If no orchestrator answers soon,
+    the PNode goes on trying when it runs. Raises :class:`NotAdmitted`."""
     member = Membership(folder, invite, http_proxy, environment)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_FIRST_ANSWER_S):

@@ -25,9 +25,9 @@ from dcnr.transport.grpc.credentials import Security
 
 logger = logging.getLogger(__name__)
 
-_LOOK_S = 1.0
+_CHECK_INTERVAL_S = 1.0
 """Interval at which a PNode checks that the charter still allows it to misbehave."""
-_LOOKS = 20
+_CHECKS_PER_QUERY = 20
 """Number of charter checks between two queries of whether other PNodes are idle."""
 
 
@@ -65,19 +65,17 @@ class Liar:
 
     async def watch(self, orchestrators: Callable[[], Sequence[str]]) -> None:
         """Keeps checking the charter and, for timed faults, whether others are free to audit. Ends by raising :class:`Refused`.
-
-        ``orchestrators`` returns the addresses of the linked ones.
-        """
-        looks = 0
+        ``orchestrators`` returns the addresses of the linked ones."""
+        checks_done = 0
         while True:
             self.check()
-            careful = [one for one in self._misbehaviours if one.kind == TIMED]
-            if careful and looks % _LOOKS == 0 and (linked := orchestrators()):
+            timed = [one for one in self._misbehaviours if one.kind == TIMED]
+            if timed and checks_done % _CHECKS_PER_QUERY == 0 and (linked := orchestrators()):
                 idle = await self._others_idle(linked[0])
-                for one in careful:
+                for one in timed:
                     one.others_idle = idle
-            looks += 1
-            await asyncio.sleep(_LOOK_S)
+            checks_done += 1
+            await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def _others_idle(self, address: str) -> bool:
         """Whether a PNode hosts nothing, so that it has time for audits. ``False`` if nobody knows."""

@@ -63,8 +63,8 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
             return await PNodeProcess(options, folder, capabilities).run(addresses, store, restart.factor, sink)
 
         code, hung = asyncio.run(run())
-    if page is not None and page.wanted is not None:
-        page.restart(*page.wanted)
+    if page is not None and page.requested is not None:
+        page.restart(*page.requested)
     if tell is not None:
         tell(f"starting again, because {hung}" if hung else "ended")
     if hung:

@@ -78,10 +78,8 @@ def end_process(code: int) -> NoReturn:
 
 
 class Restart:
-    """Replaces this process with a new start of the program, because a thread that hangs cannot be ended in another way.
-
-    Make it before the environment is changed. ``arguments``: of ``dcnr``; none = the command line of this process.
-    """
+    """Replaces this process with a new start of the program, because a thread that hangs cannot be ended in another way. Make it before the
+    environment is changed. ``arguments``: of ``dcnr``; none = the command line of this process."""
 
     def __init__(self, arguments: Sequence[str] = ()) -> None:
         self._command = ["-P", "-m", "dcnr.cli.main", *arguments] if arguments else sys.orig_argv[1:]

@@ -100,7 +100,7 @@ class DashboardOptions:
 
     listener: socket.socket
     restart: Callable[[int, int], None]
-    wanted: tuple[int, int] | None = None
+    requested: tuple[int, int] | None = None
     """The memory in bytes and the threads that the volunteer has chosen in the dashboard, for the restart."""
 
 
@@ -118,7 +118,7 @@ class VolunteerDashboard:
         self._page, self._narrator, self._offered, self._paused, self._end = page, narrator, offered, paused, end
         self._started_unix_s = time.time()
         self._credits: tuple[m.Credit, ...] | None = None
-        self._looked = asyncio.Event()
+        self._viewed = asyncio.Event()
         self._ended = False
 
     async def serve(self) -> None:
@@ -135,8 +135,8 @@ class VolunteerDashboard:
             await serving
 
     async def _ask_for_credit(self) -> None:
-        while await self._looked.wait():
-            self._looked.clear()
+        while await self._viewed.wait():
+            self._viewed.clear()
             if not self._narrator.machine.activity().linked:
                 await asyncio.sleep(_NARRATE_S)
                 continue
@@ -146,7 +146,7 @@ class VolunteerDashboard:
 
     async def states(self, *, keyed: bool) -> AsyncGenerator[Mapping[str, Any]]:
         while not self._ended:
-            self._looked.set()
+            self._viewed.set()
             yield self._state() | await asyncio.to_thread(self._measured)
             await asyncio.sleep(LIMITS.dashboard_interval_s)
 
@@ -163,7 +163,7 @@ class VolunteerDashboard:
             "doing": narrator.doing,
             "doing_unix_s": narrator.since_unix_s,
             "working": activity.linked and bool(activity.hosted or activity.contributes or activity.servings),
-            "restarting": self._page.wanted is not None,
+            "restarting": self._page.requested is not None,
             "unix_s": time.time(),
             "started_unix_s": self._started_unix_s,
             "credit_known": self._credits is not None,
@@ -206,5 +206,5 @@ class VolunteerDashboard:
             raise UsageError(f"memory: found {memory_bytes:,} bytes, expected {_MEMORY_LEAST:,} to {total_bytes:,}")
         if not 1 <= threads <= cores:
             raise UsageError(f"threads: found {threads}, expected 1 to {cores}")
-        self._page.wanted = memory_bytes, threads
+        self._page.requested = memory_bytes, threads
         self._end("its volunteer has changed what it offers")

@@ -25,10 +25,8 @@ class StoredState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckpointManifest:
-    """The checkpoint of ``step``: one state object per VNode with parameters, and the hash of the ``previous`` manifest.
-
-    ``losses`` and ``scales`` (clipping factors, of clipped steps only) cover the steps since the previous manifest.
-    """
+    """The checkpoint of ``step``: one state object per VNode with parameters, and the hash of the ``previous`` manifest. ``losses`` and
+    ``scales`` (clipping factors, of clipped steps only) cover the steps since the previous manifest."""
 
     step: int
     states: Mapping[VNodeId, StoredState]

@@ -38,10 +38,8 @@ class Choice:
 
 
 def spelled(name: str, names: Collection[str]) -> str:
-    """Returns the one of ``names`` that a user means by a column or field name, or ``name`` itself if none or several match.
-
-    An exact match wins. Otherwise, Unicode normalization, letter case, the kind of spaces and invisible characters may differ.
-    """
+    """Returns the one of ``names`` that a user means by a column or field name, or ``name`` itself if none or several match. An exact match
+    wins. Otherwise, Unicode normalization, letter case, the kind of spaces and invisible characters may differ."""
     if name in names:
         return name
     for form in (lambda text: normalize("NFC", text), _folded):
@@ -295,9 +293,7 @@ def _fitting(
     what: str, free: Sequence[Column], dtype: str, shape: Sequence[int], has: str, convertible: bool
 ) -> list[str]:
     """Returns the candidate columns for a dtype and shape. Integers also count as floats: one column of prices has 300, another 299.99.
-
-    Raises :class:`InvalidData` if the only one needs a conversion and is not ``convertible``.
-    """
+    Raises :class:`InvalidData` if the only one needs a conversion and is not ``convertible``."""
     near = [column for column in free if column.shape == tuple(shape)]
     fitting = [column for column in near if column.dtype in (dtype, "int64")]
     if not fitting or (convertible and dtype != "int64" and all(column.dtype != dtype for column in near)):

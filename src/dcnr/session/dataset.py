@@ -14,7 +14,7 @@ import hashlib
 import json
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dcnr.config import LIMITS
@@ -104,10 +104,8 @@ class Split:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ignored:
-    """Shards with the number of ``IGNORED_TARGET`` positions in each row of an int64 column, as little-endian uint32.
-
-    They give the number of valid targets of a step before it starts.
-    """
+    """Shards with the number of ``IGNORED_TARGET`` positions in each row of an int64 column, as little-endian uint32. They give the number
+    of valid targets of a step before it starts."""
 
     column: str
     train: tuple[Shard, ...]
@@ -263,11 +261,7 @@ class Manifest:
             },
         }
         if self.tokenizer is not None:
-            document["tokenizer"] = {
-                "kind": self.tokenizer.kind,
-                "sha256": self.tokenizer.sha256,
-                "vocab": self.tokenizer.vocab,
-            }
+            document["tokenizer"] = asdict(self.tokenizer)
             document["text_sha256"] = self.text_sha256
             document["source_bytes"] = self.source_bytes
             if self.replaced:
@@ -335,7 +329,7 @@ def _split(document: dict[str, Any], columns: tuple[Column, ...]) -> Split:
     )
 
 
-def _whole(value: object, least: int) -> bool:
+def _is_integer(value: object, least: int) -> bool:
     return type(value) is int and value >= least
 
 
@@ -350,7 +344,7 @@ def _problem(manifest: Manifest) -> str | None:
         if not isinstance(manifest.tokenizer.kind, str) or not is_sha256(manifest.tokenizer.sha256):
             return "the tokenizer has no sha256 or no kind"
         if not is_sha256(manifest.text_sha256) or not all(
-            _whole(count, 0) for count in (manifest.source_bytes, manifest.replaced)
+            _is_integer(count, 0) for count in (manifest.source_bytes, manifest.replaced)
         ):
             return "text_sha256, source_bytes or replaced is malformed"
         if [(c.name, c.shape) for c in manifest.stored] != [("tokens", ())]:
@@ -358,7 +352,7 @@ def _problem(manifest: Manifest) -> str | None:
         dtypes: tuple[str, ...] = TEXT_DTYPES
         if manifest.ignored or manifest.classes or manifest.origin is not None:
             return "ignored positions, classes and an origin belong to columns only"
-        if not _whole(manifest.tokenizer.vocab, 1):
+        if not _is_integer(manifest.tokenizer.vocab, 1):
             return f"invalid size of the vocabulary: {manifest.tokenizer.vocab!r}"
     elif manifest.kind == "columns":
         if manifest.tokenizer is not None or manifest.text_sha256 or manifest.source_bytes or manifest.replaced:
@@ -376,7 +370,7 @@ def _problem(manifest: Manifest) -> str | None:
             return f"column {column.name!r} has dtype {column.dtype!r}; known: {', '.join(dtypes)}"
         # Check bounds before anything is multiplied: a row must fit into a shard.
         most = LIMITS.shard_bytes
-        if len(column.shape) > AXES_MOST or not all(_whole(size, 1) and size <= most for size in column.shape):
+        if len(column.shape) > AXES_MOST or not all(_is_integer(size, 1) and size <= most for size in column.shape):
             return (
                 f"column {column.name!r}: found {len(column.shape)} axes, expected at most {AXES_MOST} of 1 to {most}"
             )
@@ -404,13 +398,13 @@ def _problem(manifest: Manifest) -> str | None:
 
 
 def _split_problem(name: str, split: Split, columns: tuple[Column, ...]) -> str | None:
-    if not _whole(split.count, 0):
+    if not _is_integer(split.count, 0):
         return f"split {name} has an invalid count {split.count!r}"
     if len(split.shards) != len(columns):
         return f"split {name} has shards for {len(split.shards)} columns, expected {len(columns)}"
     for column, shards in zip(columns, split.shards, strict=True):
         for shard in shards:
-            if not isinstance(shard.sha256, str) or not is_sha256(shard.sha256) or not _whole(shard.count, 1):
+            if not isinstance(shard.sha256, str) or not is_sha256(shard.sha256) or not _is_integer(shard.count, 1):
                 return f"split {name}, column {column.name!r}: malformed shard {shard}"
             if shard.count * column.row_bytes > LIMITS.shard_bytes:
                 return (

@@ -70,9 +70,7 @@ class StepDone(SessionEvent):
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Corrected(SessionEvent):
     """Steps are recomputed, because two other PNodes have contradicted their results. Losses reported from step ``first`` on are void.
-
-    ``peer`` is the PNode that was wrong; empty = two PNodes contradict each other, and it is unknown which one is wrong.
-    """
+    ``peer`` is the PNode that was wrong; empty = two PNodes contradict each other, and it is unknown which one is wrong."""
 
     kind: ClassVar[str] = "corrected"
     peer: str
@@ -121,10 +119,8 @@ class VNodeMoved(SessionEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class RecoveryPhase(SessionEvent):
-    """One phase of a recovery, in the order ``detected``, ``decided``, ``logged``, ``ticketed``, ``loaded``, ``regained``.
-
-    ``ms`` is the duration of this phase; ``detected`` starts at the lost peer's last heartbeat or message.
-    """
+    """One phase of a recovery, in the order ``detected``, ``decided``, ``logged``, ``ticketed``, ``loaded``, ``regained``. ``ms`` is the
+    duration of this phase; ``detected`` starts at the lost peer's last heartbeat or message."""
 
     kind: ClassVar[str] = "recovery_phase"
     phase: str
@@ -182,10 +178,8 @@ class CheckpointDropped(SessionEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Evaluated(SessionEvent):
-    """Validation loss of the checkpoint of ``step``: the mean over the valid targets of ``rows`` examples.
-
-    Metrics that the model does not have are ``None``, and so are accuracies that PNodes of older versions did not count.
-    """
+    """Validation loss of the checkpoint of ``step``: the mean over the valid targets of ``rows`` examples. Metrics that the model does not
+    have are ``None``, and so are accuracies that PNodes of older versions did not count."""
 
     kind: ClassVar[str] = "evaluated"
     step: int

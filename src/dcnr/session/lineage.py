@@ -36,11 +36,11 @@ class Lineage:
 
     def nonce(self, requested: str) -> str:
         """Returns the nonce of a new session, tagged so that a request that is retried after the loss of a store gets no id of that store."""
-        return requested + "".join(map(_mark, self.stores[1:]))
+        return requested + "".join(map(_nonce_suffix, self.stores[1:]))
 
     def renamed(self, record: Record) -> Record:
         """Returns the record of a session of the preceding store with the nonce, and thus the id, that it has in this store."""
-        return replace(record, nonce=record.nonce + _mark(self.stores[-1]))
+        return replace(record, nonce=record.nonce + _nonce_suffix(self.stores[-1]))
 
     def owns(self, record: Record) -> bool:
         """Whether a session is of this store. A late copy may have brought one of the store before it."""
@@ -50,7 +50,7 @@ class Lineage:
         """The ids that a session had, or would have had, in the stores before this one."""
         found = []
         for store in reversed(self.stores[1:]):
-            record = replace(record, nonce=record.nonce.removesuffix(_mark(store)))
+            record = replace(record, nonce=record.nonce.removesuffix(_nonce_suffix(store)))
             found.append(record.id)
         return found
 
@@ -59,7 +59,7 @@ class Lineage:
         return json_bytes({"community": community, "stores": list(self.stores)})
 
 
-def _mark(store: str) -> str:
+def _nonce_suffix(store: str) -> str:
     return f" in {store}"
 
 

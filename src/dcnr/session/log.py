@@ -79,10 +79,8 @@ class Author:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """An entry of a session's log. ``nonce`` lets an author recognize its own entry after an append with an unknown outcome.
-
-    In a community the author signs the :attr:`header`, and the entry also has ``session``, and ``key`` and ``signature`` in hexadecimal.
-    """
+    """An entry of a session's log. ``nonce`` lets an author recognize its own entry after an append with an unknown outcome. In a community
+    the author signs the :attr:`header`, and the entry also has ``session``, and ``key`` and ``signature`` in hexadecimal."""
 
     index: LogIndex
     kind: Kind

@@ -59,10 +59,8 @@ def with_model_name(data: dict[str, Any], model_name: str) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """Severity and message template of one kind of event. ``more`` names the fields that ``sentence`` does not show.
-
-    ``sentence`` has fields in braces; a part in brackets is left out if one of its fields is empty.
-    """
+    """Severity and message template of one kind of event. ``more`` names the fields that ``sentence`` does not show. ``sentence`` has
+    fields in braces; a part in brackets is left out if one of its fields is empty."""
 
     level: Level
     sentence: str
@@ -119,7 +117,7 @@ NOTICES: Mapping[str, Notice] = {
     # sessions
     "session_created": Notice(INFO, "a session of {steps} steps is created for model {network}", "model_name"),
     "session_deleted": Notice(INFO, "the session is deleted"),
-    "session_forbidden": Notice(ERROR, "the session may not go on: {reason}"),
+    "session_forbidden": Notice(ERROR, "the session may not continue: {reason}"),
     "session_unreadable": Notice(ERROR, "the session cannot be read: {reason}"),
     "network_unreadable": Notice(ERROR, "model {network} cannot be read: {reason}"),
     "garbage_collected": Notice(INFO, "{objects} objects were found that nothing needs", "deleted"),
@@ -127,7 +125,7 @@ NOTICES: Mapping[str, Notice] = {
     "ticket_refused": Notice(WARNING, "PNode {peer} refuses its VNodes: {reason}", "missing_bytes"),
     "task_refused": Notice(WARNING, "PNode {peer} refuses a microbatch: {reason}"),
     "task_failed": Notice(WARNING, "step {step} has failed[ in VNode {vnode}]: {reason}", "cause"),
-    "mark_failed": Notice(WARNING, "the states of step {step} are not copied to other PNodes: {reason}"),
+    "mark_failed": Notice(WARNING, "the peer snapshot of step {step} has failed: {reason}"),
     "evaluation_skipped": Notice(WARNING, "a checkpoint[ of step {step}] is not evaluated: {reason}"),
     "checkpoint_skipped": Notice(WARNING, "the checkpoint of step {step} is skipped, and others may be: storing an earlier one has taken {took_s} s or more", followed=True),
     "checkpoints_slow": Notice(WARNING, "steps spend most of their time waiting for checkpoints, which take {took_s} s each: a larger --checkpoint-every trains faster", "step", followed=True),
@@ -138,32 +136,32 @@ NOTICES: Mapping[str, Notice] = {
     # moves
     "moving": Notice(INFO, "VNodes move[ away from PNode {from}] after the current step"),
     "no_place_to_move": Notice(WARNING, "VNodes[ of PNode {from}] cannot move: {reason}"),
-    "move_given_up": Notice(WARNING, "the move after step {step} takes too long, so the session goes on where it is"),
+    "move_given_up": Notice(WARNING, "the move after step {step} takes too long, so the session continues where it is"),
     "rebalancing": Notice(INFO, "VNodes move, because that saves {gain_s} s and costs {cost_s} s", "stage_s"),
     "no_path": Notice(WARNING, "PNodes {peers} cannot reach each other: the session continues as soon as they do", followed=True),
     "parted": Notice(WARNING, "PNodes {peers} cannot reach each other, so the session is placed without one of them"),
     # orchestrators
     "taking_over": Notice(WARNING, "this orchestrator takes the session over[, because {silent} is silent]"),
-    "adopted": Notice(INFO, "the session goes on after step {step} on the same {hosts} PNodes", "instance"),
+    "adopted": Notice(INFO, "the session continues after step {step} on the same {hosts} PNodes", "instance"),
     "not_adopted": Notice(WARNING, "the session is placed again[, because PNode {peers} does not answer]"),
     "stale_epoch": Notice(DETAIL, "PNode {peer} obeys a newer owner of the session", "current ours"),
     "stepped_down": Notice(WARNING, "another orchestrator owns the session: {reason}"),
     # data-parallel training
     "contribution_refused": Notice(DETAIL, "PNode {peer} computes no microbatches: {reason}"),
-    "contribution_wrong": Notice(WARNING, "the sum of PNode {peer} does not count: {reason}"),
-    "contributor_left_out": Notice(WARNING, "the step goes on without PNode {peer}: {reason}"),
+    "contribution_wrong": Notice(WARNING, "the gradient sum of PNode {peer} does not count: {reason}"),
+    "contributor_left_out": Notice(WARNING, "the step continues without PNode {peer}: {reason}"),
     "updater_lost": Notice(WARNING, "PNode {by} updates the weights without PNode {lost} ({reason}); no step is computed again", followed=True),
     "second_updater": Notice(INFO, "PNode {peer} gets the state after the next step, so that two PNodes update the weights", followed=True),
     "updaters_disagree": Notice(WARNING, "PNodes {peers} have different weights after step {step}", followed=True),
     # twins
-    "twin_replaced": Notice(WARNING, "PNode {lost} is gone: [PNode {by}, which computes the same, continues; ]its pipeline stage is computed only once", followed=True),
-    "twin_failed": Notice(WARNING, "PNode {peer}, which computes the same as another one, has failed: {reason}"),
-    "twin_late": Notice(WARNING, "PNode {peer} holds up step {step}, which another one has finished"),
+    "twin_replaced": Notice(WARNING, "PNode {lost} is gone: [its twin, PNode {by}, continues; ]its pipeline stage is computed only once", followed=True),
+    "twin_failed": Notice(WARNING, "PNode {peer}, one of two twins, has failed: {reason}"),
+    "twin_late": Notice(WARNING, "PNode {peer} is a straggler: its twin has finished step {step}"),
     "twins_disagree": Notice(WARNING, "PNodes {peer} and {twin} have different results of step {step}: a third one computes it", followed=True),
-    "pairing": Notice(INFO, "what is on {peers} can be computed twice again", followed=True),
+    "pairing": Notice(INFO, "the pipeline stage on {peers} can get a twin again", followed=True),
     # audits
     "audited": Notice(DETAIL, "steps {first} to {last} of PNode {peer}: {result}[, audited by {auditors}][; {reason}][; evidence {evidence}]"),
-    "answer_audited": Notice(DETAIL, "an answer of {model} by PNode {peer}: {result}[, audited by {auditors}][; {reason}][; evidence {evidence}]"),
+    "answer_audited": Notice(DETAIL, "a response of {model} by PNode {peer}: {result}[, audited by {auditors}][; {reason}][; evidence {evidence}]"),
     "audit_undecided": Notice(WARNING, "the audit of PNode {peer} by {auditors} has no result: {reason}"),
     "suspected": Notice(WARNING, "PNode {by} doubts what PNode {peer} has sent in step {step}: {reason}", "edge"),
     "receipt_refused": Notice(WARNING, "a receipt of PNode {peer} is refused: {reason}"),
@@ -182,10 +180,10 @@ NOTICES: Mapping[str, Notice] = {
     "ledger_entry_refused": Notice(WARNING, "entry {number} of the ledger is refused: {reason}"),
     # releases and inference
     "release_promoted": Notice(INFO, "release {release} is promoted[ for model {model}]", "model_name"),
-    "release_rolled_back": Notice(INFO, "release {release} is taken back[ for model {model}]", "model_name release_name"),
+    "release_rolled_back": Notice(INFO, "release {release} is rolled back[ for model {model}]", "model_name release_name"),
     "release_unreadable": Notice(ERROR, "release {release} cannot be read: {reason}"),
-    "replica_added": Notice(INFO, "PNode {peer} answers questions to {model}", "pnodes"),
-    "replica_ended": Notice(INFO, "PNode {peer} stops answering questions to {model}[: {reason}]"),
-    "replica_lost": Notice(WARNING, "PNode {peer}, which answered questions to {model}, is lost"),
+    "replica_added": Notice(INFO, "PNode {peer} serves a replica of {model}", "pnodes"),
+    "replica_ended": Notice(INFO, "PNode {peer} stops serving {model}[: {reason}]"),
+    "replica_lost": Notice(WARNING, "PNode {peer}, which served {model}, is lost"),
 }
 # fmt: on

@@ -58,10 +58,8 @@ class Learned:
 
 
 def check_numbers(learned: Learned, definition: Definition, columns: Pairs, manifest: Manifest) -> list[str]:
-    """Compares the token and class numbers of a dataset, whose ``columns`` the model reads, with those of ``learned``.
-
-    Returns a warning for each column that cannot be compared. Raises :class:`InvalidData` if a number has another meaning.
-    """
+    """Compares the token and class numbers of a dataset, whose ``columns`` the model reads, with those of ``learned``. Returns a warning
+    for each column that cannot be compared. Raises :class:`InvalidData` if a number has another meaning."""
     if manifest.tokenizer is not None:
         _check_tokens(learned, manifest)
         return []

@@ -16,10 +16,8 @@ EVALUATION, PARALLELISM = "Checkpoints and evaluation", "Parallelism"
 
 
 def option(default: T, heading: str, help: str, *, before: object = MISSING, unset: bool = False, **flag: Any) -> T:
-    """Declares a field that is a training option. ``flag``: further arguments of ``typer.Option``, such as ``min``.
-
-    ``before``: as in :func:`added`. ``unset``: the flag defaults to ``None``, so that the command can tell whether it was given.
-    """
+    """Declares a field that is a training option. ``flag``: further arguments of ``typer.Option``, such as ``min``. ``before``: as in
+    :func:`added`. ``unset``: the flag defaults to ``None``, so that the command can tell whether it was given."""
     metadata = {"heading": heading, "help": help, "unset": unset, "flag": flag}
     declared: T = field(default=default, metadata=metadata if before is MISSING else metadata | {"before": before})
     return declared

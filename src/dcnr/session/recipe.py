@@ -27,7 +27,7 @@ SAMPLING_SEEDS = -(2**63), 2**63 - 1
 """Range of the seed for sampling text: that of a signed 64-bit integer."""
 EXACT = ("best", "portable")
 PORTABLE = "portable"
-APART = "weight-gradients-step"
+SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
 """Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
@@ -150,10 +150,8 @@ SCHEDULES: dict[str, Callable[[Schedule, float, int, int], float]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecipeOptions:
-    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``.
-
-    A new one needs ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.session.options.added`.
-    """
+    """The fields of a recipe that users set directly. Each is a flag of ``dcnr train`` and a keyword of ``Client.train``. A new one needs
+    ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.session.options.added`."""
 
     batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
     microbatches: int = option(4, LENGTH, "Parts of a batch, to keep all PNodes busy; must divide --batch-size.", min=1)
@@ -180,8 +178,8 @@ class RecipeOptions:
     gradient_bits: int = option(
         0, PARALLELISM, "8 or 16: data-parallel training with quantized gradients; 0: pipeline-parallel.", before=0
     )
-    """Bits for the usual values of a microbatch's gradients, and of each weight update, which are quantized to integers with a common
-    scale. Sums of integers do not depend on their order."""
+    """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
+    = no quantization. Sums of integers do not depend on their order."""
     delay: int = option(
         0,
         PARALLELISM,
@@ -408,7 +406,7 @@ class Recipe(RecipeOptions):
 FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     PORTABLE: lambda recipe, _: recipe.exact == "portable",
     "muon-float32": lambda recipe, optimizers: "muon" in optimizers and recipe.optimizer.muon_dtype == "float32",
-    APART: lambda recipe, _: recipe.weight_gradients == "step",
+    SEPARATE_WEIGHT_GRADIENTS: lambda recipe, _: recipe.weight_gradients == "step",
     "columns": lambda recipe, _: recipe.columns != (),
     "eval-top-k": lambda recipe, _: recipe.eval_top_k != 0,
     "extensions": lambda recipe, _: recipe.extensions != (),
@@ -418,10 +416,8 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
 }
-"""Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use.
-
-A session is only placed on PNodes that have announced the features that it needs. A PNode announces all that its code lists here.
-"""
+"""Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is
+only placed on PNodes that have announced the features that it needs. A PNode announces all that its code lists here."""
 
 
 def _json(choices: Any) -> dict[str, Any]:
@@ -496,9 +492,7 @@ def _shown(value: object) -> str:
 
 def grad_scale(grad_squares: list[float], clip_norm: float) -> float:
     """Returns the clipping factor of ``torch.nn.utils.clip_grad_norm_``: min(1, clip / (norm + 1e-6)), or 1.0 if ``clip_norm`` is 0.
-
-    ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64 determines the bits.
-    """
+    ``grad_squares``: squared norms in the order of ``nodes``, or one VNode's own. The left fold in float64 determines the bits."""
     total = 0.0
     for value in grad_squares:
         total += value
@@ -514,10 +508,8 @@ def root_mean_square(squares: Sequence[float], elements: int) -> float:
 
 
 def step_loss(losses: Sequence[Sequence[float]], weights: Sequence[float]) -> float:
-    """Returns the loss of a step from the losses of each cost (its microbatches in order) and the costs' weights.
-
-    The order determines the bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order.
-    """
+    """Returns the loss of a step from the losses of each cost (its microbatches in order) and the costs' weights. The order determines the
+    bits: a left fold in float64 over microbatches, then over the weighted costs in the definition's order."""
     total = 0.0
     for microbatches, weight in zip(losses, weights, strict=True):
         mean = 0.0

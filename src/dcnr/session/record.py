@@ -54,7 +54,7 @@ class Record:
     """Source of the initial weights; ``None`` = they follow from the recipe's seed."""
     format: int = 1
     node_types: tuple[str, ...] = ()
-    """Node types that a PNode must announce for this session. Omitted if empty, so that the first version of DCNR can read the record."""
+    """Compatibility marks of the node types that the session needs. Omitted if empty, so that the first version can read the record."""
     name: str = ""
     """The user's name for the session, accepted in place of the id. Omitted if empty."""
 

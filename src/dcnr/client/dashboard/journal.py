@@ -17,7 +17,7 @@ from dcnr.session.notices import Level
 
 INCIDENTS = 5
 TEXT_CHARACTERS = 600
-_TOO_MANY = frozenset({e.StepDone.kind, e.VNodeMoved.kind})
+_UNLISTED_KINDS = frozenset({e.StepDone.kind, e.VNodeMoved.kind})
 """Kinds of events that are too frequent for the list. The loss curve and the incidents show them."""
 
 
@@ -56,7 +56,7 @@ class Journal:
 
     def __init__(self, limits: Limits) -> None:
         most, self._limits = limits.dashboard_events, limits
-        self._taken: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
+        self._recent: OrderedDict[tuple[int, int], tuple[str, int, float]] = OrderedDict()
         """Source, sequence number and time of recent events, by content hash and time bucket, for deduplication."""
         self._numbers = count(1)
         self._new: tuple[deque[tuple[int, EventRecord, str, str]], ...] = (
@@ -72,7 +72,7 @@ class Journal:
         which older orchestrators do not say in their events."""
         if record.kind != e.StepDone.kind and self._is_repeated(record, source):
             return
-        if record.kind not in _TOO_MANY:
+        if record.kind not in _UNLISTED_KINDS:
             level, text = explain(record.kind, record.data)
             self._new[level is not Level.DETAIL].append((next(self._numbers), record, level, text or record.kind))
         match event:
@@ -87,29 +87,29 @@ class Journal:
             case _:
                 for incident in self._incidents:
                     if incident.session and incident.session == record.session:
-                        _follow(incident, event)
+                        _update_incident(incident, event)
 
     def _is_repeated(self, record: EventRecord, source: str) -> bool:
         """Whether this event was taken before: from another stream, or as another orchestrator's report of the same thing."""
         within_s = self._limits.dashboard_same_event_s
         content, period = hash((record.kind, record.session, record.data)), int(record.unix_s // within_s)
         for near in (period - 1, period, period + 1):
-            by, sequence, unix_s = self._taken.get((content, near), (source, -1, 0.0))
+            by, sequence, unix_s = self._recent.get((content, near), (source, -1, 0.0))
             if by == source and record.sequence <= sequence and record.unix_s <= unix_s:
                 return True
             if by != source and abs(record.unix_s - unix_s) <= within_s:
                 return True
-        self._taken[content, period] = source, record.sequence, record.unix_s
-        if len(self._taken) > self._limits.event_log_entries:
-            self._taken.popitem(last=False)
+        self._recent[content, period] = source, record.sequence, record.unix_s
+        if len(self._recent) > self._limits.event_log_entries:
+            self._recent.popitem(last=False)
         return False
 
     def _begin(self, peer: str, record: EventRecord, reason: str, outcome: str) -> _Incident:
         for same in [one for one in self._incidents if one.peer == peer and one.settled]:
             self._incidents.remove(same)
-        found = _Incident(peer=peer, unix_s=record.unix_s, reason=reason, outcome=outcome, settled=bool(outcome))
-        self._incidents.append(found)
-        return found
+        incident = _Incident(peer=peer, unix_s=record.unix_s, reason=reason, outcome=outcome, settled=bool(outcome))
+        self._incidents.append(incident)
+        return incident
 
     def events(self, names: Names) -> dict[str, Any]:
         """Returns the rows of the event list, keyed by a running number."""
@@ -137,7 +137,7 @@ class Journal:
         ]
 
 
-def _follow(incident: _Incident, event: e.SessionEvent) -> None:
+def _update_incident(incident: _Incident, event: e.SessionEvent) -> None:
     """Updates an incident with an event of its session. It only reports that nothing was lost once the interrupted step is done."""
     match event:
         case e.VNodeMoved() if event.source == incident.peer != event.target:

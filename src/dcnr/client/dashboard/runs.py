@@ -163,7 +163,7 @@ class WatchedRun:
             "batch size": recipe.batch_size,
             "microbatches": recipe.microbatches,
             "clip norm": recipe.clip_norm,
-            "gradient bits": recipe.gradient_bits or "not rounded",
+            "gradient bits": recipe.gradient_bits or "not quantized",
             "delay": recipe.delay,
             "redundancy": recipe.redundancy,
             "seed": str(recipe.seed),  # JavaScript would round it.

@@ -16,7 +16,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.events import REQUESTED, parse
 from dcnr.session.release import CURRENT, ReleaseInfo, release_in
 
-HERE = ("working", "waiting", "silent")
+PRESENT = ("working", "waiting", "silent")
 """States of machines that count in totals."""
 
 
@@ -66,7 +66,7 @@ class DashboardState:
             | {"reason": names.in_text(run.info.reason), "dataset_name": self.datasets.get(run.info.dataset, "")}
             for id, run in self.runs.items()
         }
-        here = [one for one in machines.values() if one["state"] in HERE]
+        here = [one for one in machines.values() if one["state"] in PRESENT]
         totals = {
             "machines": len(here),
             "working": sum(one["state"] == "working" for one in here),
@@ -85,7 +85,7 @@ class DashboardState:
             "machines": machines,
             "events": self._journal.events(names),
             "releases": list(map(_release, reversed(self.releases))),
-            "talk": list(self._talk()),
+            "talk": list(self._chat_models()),
         }
 
     def _machines(self, nodes: Sequence[m.NodeInfo], names: Names) -> dict[str, dict[str, Any]]:
@@ -117,10 +117,10 @@ class DashboardState:
                 yield f"{name} {'has failed' if info.state == 'failed' else 'is suspended'}: {info.reason}"
             elif run.ongoing and run.full:
                 yield f"The checkpoints of {name} wait for space: {run.full}"
-        if not any(one["state"] in HERE for one in machines.values()):
+        if not any(one["state"] in PRESENT for one in machines.values()):
             yield "No machine takes work: `dcnr join` or `dcnr pnode` adds one."
 
-    def _talk(self) -> Iterator[dict[str, Any]]:
+    def _chat_models(self) -> Iterator[dict[str, Any]]:
         """Yields the text models for the chat panel, sessions first. ``chat``: it has a chat template; the others only complete text."""
         chats = {info.id: bool(info.release.chat_template) for info in self.releases}
         for id, run in self.runs.items():

@@ -21,9 +21,9 @@ from dcnr.session.record import Record
 
 logger = logging.getLogger(__name__)
 
-RARELY = 5
+SLOW_POLL_ROUNDS = 5
 """Number of polling rounds between two requests for releases and credit."""
-LINGER = 30
+LINGER_ROUNDS = 30
 """Polling rounds without a viewer after which the state is dropped. Until then, a reloaded dashboard need not wait for all curves."""
 PUBLIC = ("totals", "unix_s")
 """The parts of the dashboard's state that are shown without an API key."""
@@ -36,7 +36,7 @@ class DashboardFeed:
         self._client, self._limits = client, client.limits
         self._state: Mapping[str, Any] = {}
         self._changed = asyncio.Event()
-        self._heard = asyncio.Event()
+        self._event_received = asyncio.Event()
         """Set by each event of a session's stream."""
         self._viewers = 0
         self._ended = False
@@ -67,7 +67,7 @@ class DashboardFeed:
         try:
             if self._watching is None or self._watching.done():
                 self._state, self._watching = {}, asyncio.create_task(self._watch())
-                self._watching.add_done_callback(self._over)
+                self._watching.add_done_callback(self._on_polling_ended)
             watching = self._watching
             while not self._ended and not watching.done():
                 changed, state = self._changed, self._state
@@ -84,7 +84,7 @@ class DashboardFeed:
         changed, self._changed, self._state = self._changed, asyncio.Event(), state
         changed.set()
 
-    def _over(self, task: asyncio.Task[None]) -> None:
+    def _on_polling_ended(self, task: asyncio.Task[None]) -> None:
         """Ends the viewers' streams when the polling task has ended, so that they reconnect."""
         _log_failure(task)
         if task is self._watching:
@@ -95,15 +95,15 @@ class DashboardFeed:
     async def _watch(self) -> None:
         loop, unseen, rounds = asyncio.get_running_loop(), 0, 0
         try:
-            while unseen < LINGER:
+            while unseen < LINGER_ROUNDS:
                 try:
                     if not rounds:
                         await self._load_histories()
                     begun = loop.time()
-                    self._publish(await self._patiently(everything=rounds % RARELY == 0))
+                    self._publish(await self._poll_without_deadline(everything=rounds % SLOW_POLL_ROUNDS == 0))
                     rounds, pause_s = rounds + 1, 10 * (loop.time() - begun)
                 except DCNRError as error:
-                    self._away(str(error))
+                    self._publish_outage(str(error))
                     pause_s = 0.0
                 await asyncio.sleep(min(max(pause_s, self._limits.dashboard_interval_s), self._limits.http_silence_s))
                 unseen = 0 if self._viewers else unseen + 1
@@ -116,28 +116,28 @@ class DashboardFeed:
 
     async def _load_histories(self) -> None:
         """Start the streams, and give them a moment to bring curves and evaluations, so that the first state is complete."""
-        await self._patiently(everything=False)
+        await self._poll_without_deadline(everything=False)
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * self._limits.dashboard_interval_s):
                 while not all(run.loaded for run in self._view.runs.values()):
-                    self._heard.clear()
-                    await self._heard.wait()
+                    self._event_received.clear()
+                    await self._event_received.wait()
 
-    async def _patiently(self, *, everything: bool) -> dict[str, Any]:
+    async def _poll_without_deadline(self, *, everything: bool) -> dict[str, Any]:
         """Polls once without a deadline, and tells viewers if that takes long: a slow connection needs the time, and so does a failover."""
-        asking = asyncio.create_task(self._ask(everything=everything))
+        asking = asyncio.create_task(self._poll(everything=everything))
         try:
             while not (await asyncio.wait({asking}, timeout=self._limits.http_silence_s))[0]:
-                self._away("it takes long")
+                self._publish_outage("it takes long")
             return asking.result()
         finally:
             asking.cancel()
 
-    def _away(self, reason: str) -> None:
-        said = reason if reason.startswith("no orchestrator answers") else f"No orchestrator answers: {reason}"
-        self._publish({**self._state, "away": said})
+    def _publish_outage(self, reason: str) -> None:
+        message = reason if reason.startswith("no orchestrator answers") else f"No orchestrator answers: {reason}"
+        self._publish({**self._state, "away": message})
 
-    async def _ask(self, *, everything: bool) -> dict[str, Any]:
+    async def _poll(self, *, everything: bool) -> dict[str, Any]:
         client, view = self._client, self._view
         status = await client.status()
         view.sessions(await client.sessions())
@@ -171,34 +171,34 @@ class DashboardFeed:
         for id, stream in list(self._streams.items()):
             if stream.done() or (id not in runs if id else other):
                 self._streams.pop(id).cancel()
-        self._begin("", partial(self._log, orchestrator))
+        self._begin("", partial(self._read_event_log, orchestrator))
         for id, run in runs.items():
             if run.ongoing or not run.complete or run.seen < min(run.info.step, run.info.committed_step):
-                self._begin(id, partial(self._session, run))
+                self._begin(id, partial(self._read_session, run))
 
     def _begin(self, id: str, read: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if id not in self._streams:
             self._streams[id] = asyncio.create_task(read())
             self._streams[id].add_done_callback(_log_failure)
 
-    async def _log(self, orchestrator: m.Descriptor) -> None:
+    async def _read_event_log(self, orchestrator: m.Descriptor) -> None:
         incarnation, after = self._sequences.get(orchestrator.peer, (None, 0))
-        wanted = m.FollowEvents(after=after if incarnation == orchestrator.incarnation else 0, follow=True)
-        async with aclosing(self._client.stream(wanted)) as records:
+        request = m.FollowEvents(after=after if incarnation == orchestrator.incarnation else 0, follow=True)
+        async with aclosing(self._client.stream(request)) as records:
             async for record in records:
                 assert isinstance(record, m.EventRecord)
                 self._sequences[orchestrator.peer] = orchestrator.incarnation, record.sequence
                 self._view.take(record, logged=True, source=orchestrator.peer)
 
-    async def _session(self, run: WatchedRun) -> None:
-        wanted = m.FollowSession(session=run.info.session, after_step=run.seen, evaluations=True)
-        async with aclosing(self._client.stream(wanted, watched=True)) as records:
+    async def _read_session(self, run: WatchedRun) -> None:
+        request = m.FollowSession(session=run.info.session, after_step=run.seen, evaluations=True)
+        async with aclosing(self._client.stream(request, watched=True)) as records:
             async for record in records:
                 assert isinstance(record, m.EventRecord)
                 # The log only has the events of its own orchestrator. Those without a number are repetitions.
                 elsewhere = self._orchestrator is not None and run.info.owner not in ("", self._orchestrator.peer)
                 self._view.take(record, logged=False, source=run.info.owner if elsewhere and record.sequence else "")
-                self._heard.set()
+                self._event_received.set()
 
     # --- details --------------------------------------------------------------------------------------------
 

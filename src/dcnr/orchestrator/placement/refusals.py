@@ -10,7 +10,7 @@ from dcnr.model.types import fewer
 from dcnr.orchestrator.placement.cost import need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
-from dcnr.session.recipe import APART, PORTABLE
+from dcnr.session.recipe import PORTABLE, SEPARATE_WEIGHT_GRADIENTS
 
 
 def usable(problem: Problem) -> tuple[list[Candidate], str]:
@@ -41,7 +41,9 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
     if old:
         are, them = ("PNodes are", "them") if len(old) > 1 else ("PNode is", "it")
         # A session can do without this one.
-        instead = ", or train with --weight-gradients microbatch" if set().union(*old) == {APART} else ""
+        instead = (
+            ", or train with --weight-gradients microbatch" if set().union(*old) == {SEPARATE_WEIGHT_GRADIENTS} else ""
+        )
         reasons.append(f"{len(old)} {are} too old for this session ({_names(old)}): upgrade {them}{instead}")
     if ordinary:
         compute = "PNodes compute" if ordinary > 1 else "PNode computes"
