@@ -30,7 +30,7 @@ from dcnr.session import tokens
 from dcnr.store import s3_errors
 from dcnr.store.opening import examine_store, open_store
 from dcnr.store.s3 import S3Store
-from dcnr.transport.grpc.signed import fetch
+from dcnr.transport.grpc.presigned import fetch
 from tests.contracts.store_contract import StoreContract, Stream, sha256_of
 from tests.proxy import LOSE_ANSWER, REFUSE, SILENT, Fault, Proxy
 from tests.s3_server import S3Server, keys

@@ -10,10 +10,10 @@ import pytest
 
 from dcnr.errors import Refused, Unreachable
 from dcnr.ids import PeerId, Sha256
-from dcnr.membership.allowance import Allowances
 from dcnr.membership.community import admit
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import Invite
+from dcnr.membership.rate_limit import Allowances
 from dcnr.protocol.messages import CreateInvite, GetStatus, InviteCreated, Join, Message, SessionList, SessionQuery
 from dcnr.roles.joining import client_security
 from dcnr.runtime.keys import PrivateKey, open_certificate

@@ -15,8 +15,8 @@ from dcnr.errors import Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.transport.grpc import server as server_module
 from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.downloads import serve_read
 from dcnr.transport.grpc.generated import services_pb2
-from dcnr.transport.grpc.reads import serve_read
 from dcnr.transport.grpc.uplink import Transit, Uplink
 from dcnr.transport.grpc.uploads import Receiver
 from tests.proxy import Fault

@@ -9,11 +9,11 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Close, Dial, Effect, Instant, LinkUp, Send
-from dcnr.membership.allowance import Allowance
 from dcnr.membership.community import ORCHESTRATOR
 from dcnr.membership.discovery import Candidate
-from dcnr.membership.draws import Draws
+from dcnr.membership.rate_limit import Allowance
 from dcnr.membership.reachability import host_of
+from dcnr.membership.rng import Draws
 from dcnr.membership.view import Known
 from dcnr.protocol import messages as m
 

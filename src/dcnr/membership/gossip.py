@@ -1,7 +1,7 @@
 """The gossip protocol by which the peers of a community find each other and detect failures.
 
 Every peer signs a record of itself and repeats it to every orchestrator until that confirms it. Orchestrators keep a *full view*, which
-they synchronize (:mod:`dcnr.membership.comparison`). A PNode keeps a *partial view*, and links to a few PNodes of it, the closest by id and
+they synchronize (:mod:`dcnr.membership.anti_entropy`). A PNode keeps a *partial view*, and links to a few PNodes of it, the closest by id and
 random ones, so the community stays connected without orchestrators. Linked peers probe each other (:mod:`dcnr.membership.probing`). A
 record that only third parties bring is a reason to ask its peer, no proof that it is alive.
 
@@ -22,8 +22,8 @@ from dcnr.config import Limits
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId
 from dcnr.machine import Effect, Event, Instant, LinkDown, LinkUp, Persist, Received
+from dcnr.membership.anti_entropy import RECORDS_MOST, VERSIONS_MOST, Comparison
 from dcnr.membership.community import ORCHESTRATOR, Community
-from dcnr.membership.comparison import RECORDS_MOST, VERSIONS_MOST, Comparison
 from dcnr.membership.contacts import Contact, Contacts
 from dcnr.membership.discovery import (
     REMEMBERED,
@@ -33,11 +33,11 @@ from dcnr.membership.discovery import (
     Source,
     remembered_bytes,
 )
-from dcnr.membership.draws import Draws
 from dcnr.membership.identity import RECORD, PeerRecord, Signer, peer_of, sign
 from dcnr.membership.lookup import Lookup
 from dcnr.membership.probing import HELPERS, Probing
 from dcnr.membership.reachability import leads_to
+from dcnr.membership.rng import Draws
 from dcnr.membership.view import PLACE_BITS, Known, News, View, place_of
 from dcnr.protocol import messages as m
 

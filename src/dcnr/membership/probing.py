@@ -16,7 +16,7 @@ from dcnr.machine import Instant
 from dcnr.membership.community import ORCHESTRATOR
 from dcnr.membership.contacts import Contacts
 from dcnr.membership.discovery import Candidate
-from dcnr.membership.draws import Draws
+from dcnr.membership.rng import Draws
 from dcnr.membership.suspicion import Health, Suspicion, Suspicions
 from dcnr.membership.view import Known, View, place_of
 from dcnr.protocol import messages as m

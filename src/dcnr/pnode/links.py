@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Dial, Effect, Emit, Instant, LinkDown, LinkUp
-from dcnr.membership.draws import Draws
+from dcnr.membership.rng import Draws
 from dcnr.protocol import messages as m
 
 

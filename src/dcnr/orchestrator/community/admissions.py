@@ -27,10 +27,10 @@ from typing import Any
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
 from dcnr.ids import PeerId
 from dcnr.machine import Close, Exit, StoreFailed, StoreList
-from dcnr.membership.allowance import Allowances
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
+from dcnr.membership.rate_limit import Allowances
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects

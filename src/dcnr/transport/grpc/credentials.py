@@ -21,9 +21,9 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId, Sha256
-from dcnr.membership.allowance import Allowances
 from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, Caller, Community, prove
 from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
+from dcnr.membership.rate_limit import Allowances
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
 from dcnr.runtime.keys import Certificate, fingerprint
 from dcnr.transport.grpc import proxy, status, transport

@@ -23,16 +23,16 @@ from dcnr.model.node_type import AXES_MOST
 from dcnr.protocol.messages import Answered, Ask, RowsRef
 from dcnr.runtime.ports import Content, TensorTable
 from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.call_monitor import Watch
 from dcnr.transport.grpc.codec import decode_tensor, from_proto, tensor_bytes, to_proto
+from dcnr.transport.grpc.downloads import Answers
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.interrupted import Interrupted
+from dcnr.transport.grpc.presigned import fetch
 from dcnr.transport.grpc.progress import Progress
-from dcnr.transport.grpc.reads import Answers
-from dcnr.transport.grpc.signed import fetch
 from dcnr.transport.grpc.transport import decoded, serialize
 from dcnr.transport.grpc.uplink import Transit, Uplink
 from dcnr.transport.grpc.uploads import Upload, read, send
-from dcnr.transport.grpc.watch import Watch
 
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")

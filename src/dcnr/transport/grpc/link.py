@@ -19,8 +19,8 @@ from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import WireError
 from dcnr.machine import Instant
-from dcnr.membership.allowance import Allowance
 from dcnr.membership.connection import Line
+from dcnr.membership.rate_limit import Allowance
 from dcnr.protocol.messages import Descriptor, Message, TensorFrame
 from dcnr.runtime.ports import LinkEvents, TensorTable
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, parse, proto_class, tensor_bytes, to_proto

@@ -22,7 +22,7 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unreachable, VersionMismatch, WireError
 from dcnr.ids import Incarnation, PeerId
-from dcnr.membership.allowance import Allowance
+from dcnr.membership.rate_limit import Allowance
 from dcnr.membership.reachability import parse_relayed
 from dcnr.protocol.messages import Descriptor, Heartbeat, LineSpeed, Message
 from dcnr.runtime.ports import LinkEvents, TensorTable

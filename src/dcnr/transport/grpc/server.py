@@ -31,9 +31,9 @@ from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, Objec
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
+from dcnr.transport.grpc.downloads import open_object, serve_read
 from dcnr.transport.grpc.generated import link_pb2, messages_pb2, services_pb2
 from dcnr.transport.grpc.links import LinkHub, check_versions
-from dcnr.transport.grpc.reads import open_object, serve_read
 from dcnr.transport.grpc.relay import SERVICE as RELAY
 from dcnr.transport.grpc.relay import Relay
 from dcnr.transport.grpc.uplink import Uplink

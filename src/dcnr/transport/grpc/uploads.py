@@ -21,11 +21,11 @@ from dcnr.machine import Instant
 from dcnr.membership.connection import Line
 from dcnr.runtime.ports import Content, ObjectService
 from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc.call_monitor import Watch
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.progress import Progress
 from dcnr.transport.grpc.transport import BROKEN
 from dcnr.transport.grpc.uplink import Transit
-from dcnr.transport.grpc.watch import Watch
 
 # --- the sender --------------------------------------------------------------------------------------------
 

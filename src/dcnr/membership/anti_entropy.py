@@ -7,9 +7,9 @@ from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.contacts import Contacts
-from dcnr.membership.draws import Draws
 from dcnr.membership.identity import PeerRecord
 from dcnr.membership.probing import Probing
+from dcnr.membership.rng import Draws
 from dcnr.membership.view import Known, View
 from dcnr.protocol import messages as m
 

@@ -7,7 +7,7 @@ import asyncio
 import grpc
 
 from dcnr.config import Limits
-from dcnr.transport.grpc.watch import Watch
+from dcnr.transport.grpc.call_monitor import Watch
 
 
 async def test_a_call_that_outlives_its_channel_is_cancelled_without_a_traceback(tmp_path) -> None:
