@@ -12,7 +12,7 @@ import sys
 from dataclasses import replace
 
 from dcnr.config import LIMITS
-from dcnr.membership.reachability import Verdict
+from dcnr.membership.reachability import ReachabilityVerdict
 from dcnr.transport.grpc.reach import Reach
 from dcnr.transport.port_mapping import PortMapper
 from tests.transport.peers import Peer
@@ -30,7 +30,7 @@ async def live(listen: str, *orchestrators: str) -> None:
             tell(ready=True)
             await asyncio.Event().wait()
 
-        def report(verdict: Verdict) -> None:
+        def report(verdict: ReachabilityVerdict) -> None:
             tell(state=verdict.state, addresses=reach._addresses)
 
         async def announce() -> None: ...

@@ -11,7 +11,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.membership.connection import Line, Pieces
+from dcnr.membership.connection import ConnectionState, PieceSizer
 
 LIMITS = Limits()
 
@@ -36,7 +36,7 @@ class Transfer:
     def __init__(self, bytes_per_s: float, delay_s: float, *, both: bool = False) -> None:
         self.now = 0.0
         self.ways = [Way(bytes_per_s, delay_s), Way(bytes_per_s, delay_s)]
-        self.lines = [Line(LIMITS, Instant(0.0), answers=True) for _ in self.ways]
+        self.lines = [ConnectionState(LIMITS, Instant(0.0), peer_acks=True) for _ in self.ways]
         self.senders = (0, 1) if both else (0,)
         self.arrived = [0, 0]
         self.longest_wait_s = 0.0
@@ -99,7 +99,7 @@ def test_a_full_line_knows_its_speed(bytes_per_s: float, delay_s: float) -> None
 
 @pytest.mark.parametrize(("round_trip_s", "pause_s"), [(0.1, 0.0), (0.001, 0.1)], ids=["far", "busy processor"])
 def test_late_answers_alone_do_not_make_a_line_saturated(round_trip_s: float, pause_s: float) -> None:
-    line, draw = Line(LIMITS, Instant(0.0), answers=True), random.Random(0)
+    line, draw = ConnectionState(LIMITS, Instant(0.0), peer_acks=True), random.Random(0)
     for number in range(500):
         line.sent(Instant(number), 4 << 20)
         line.arrived(Instant(number + round_trip_s + pause_s * draw.random()), (number + 1) * (4 << 20))
@@ -120,7 +120,7 @@ def test_a_line_that_becomes_slower_is_noticed() -> None:
 
 
 def test_little_that_is_sent_does_not_make_a_line_slow() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
     total = 0
     for number in range(100):
         size = 60_000 if number < 10 else 9_000
@@ -133,7 +133,7 @@ def test_little_that_is_sent_does_not_make_a_line_slow() -> None:
 
 
 def test_a_window_that_shrinks_below_what_nobody_answers_leaves_no_line_waiting() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
     line.sent(Instant(0.0), 8192)
     line.arrived(Instant(0.001), 8192)
     assert line.window_bytes > 1 << 20
@@ -145,7 +145,7 @@ def test_a_window_that_shrinks_below_what_nobody_answers_leaves_no_line_waiting(
 
 
 def test_a_peer_cannot_acknowledge_more_than_was_sent() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
     line.sent(Instant(0.0), 10_000)
     line.arrived(Instant(0.1), 1 << 60)
     assert line.window_bytes <= 10 * 10_000 * (0.1 + LIMITS.connection_queue_s) + LIMITS.connection_window_least_bytes
@@ -154,71 +154,71 @@ def test_a_peer_cannot_acknowledge_more_than_was_sent() -> None:
 # --- liveness --------------------------------------------------------------------------------------------
 
 
-def given_up_at(line: Line, since: float) -> float:
+def given_up_at(line: ConnectionState, since: float) -> float:
     """Looks twice a second until the peer is given up."""
     for tick in range(1, 1000):
         now = since + tick * LIMITS.heartbeat_interval_s
-        if line.look(Instant(now))[1]:
+        if line.tick(Instant(now))[1]:
             return now - since
     return float("inf")
 
 
 def test_a_silent_peer_is_given_up_and_one_that_never_says_anything_is_not() -> None:
-    assert given_up_at(Line(LIMITS, Instant(0.0), answers=True), 0.0) < LIMITS.red_after_s + 1
-    assert given_up_at(Line(LIMITS, Instant(0.0), answers=False), 0.0) == float("inf")
+    assert given_up_at(ConnectionState(LIMITS, Instant(0.0), peer_acks=True), 0.0) < LIMITS.red_after_s + 1
+    assert given_up_at(ConnectionState(LIMITS, Instant(0.0), peer_acks=False), 0.0) == float("inf")
 
 
 def test_patience_grows_with_the_silences_of_the_line_and_shrinks_again() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
     now = 0.0
     for _ in range(5):
         for _ in range(8):
             now += 0.5
-            assert not line.look(Instant(now))[1]
+            assert not line.tick(Instant(now))[1]
         line.heard(Instant(now))
     assert given_up_at(line, now) == pytest.approx(8.5)
     for _ in range(200):
         now += 0.5
-        line.look(Instant(now))
+        line.tick(Instant(now))
         line.heard(Instant(now))
     assert given_up_at(line, now) < LIMITS.red_after_s + 1
 
 
 def test_a_process_that_was_paused_gives_nobody_up() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
-    line.look(Instant(0.5))
-    assert line.look(Instant(60.0)) == (True, "")
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line.tick(Instant(0.5))
+    assert line.tick(Instant(60.0)) == (True, "")
 
 
 def test_a_message_read_before_the_first_look_after_a_pause_counts_from_when_it_was_read() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
-    line.look(Instant(0.5))
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line.tick(Instant(0.5))
     line.heard(Instant(60.5))
-    assert line.look(Instant(60.5)) == (True, "")
+    assert line.tick(Instant(60.5)) == (True, "")
     assert given_up_at(line, 60.5) < LIMITS.red_after_s + 1
 
 
 def test_a_message_after_a_pause_does_not_make_the_line_seem_slow() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
-    line.look(Instant(0.5))
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    line.tick(Instant(0.5))
     line.heard(Instant(60.5))
-    line.look(Instant(60.5))
+    line.tick(Instant(60.5))
     line.heard(Instant(61.0))
     assert given_up_at(line, 61.0) < LIMITS.red_after_s + 1
 
 
 def test_a_sign_of_life_is_due_where_nothing_else_was_written() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
-    assert line.look(Instant(0.5))[0]
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
+    assert line.tick(Instant(0.5))[0]
     line.wrote(Instant(0.6))
-    assert not line.look(Instant(1.0))[0]
-    assert line.look(Instant(1.5))[0]
+    assert not line.tick(Instant(1.0))[0]
+    assert line.tick(Instant(1.5))[0]
 
 
 # --- downloads ---------------------------------------------------------------------------------------------
 
 
-def download(pieces: Pieces, bytes_per_s: float, size: int, begin_s: float = 0.0) -> tuple[float, list[float]]:
+def download(pieces: PieceSizer, bytes_per_s: float, size: int, begin_s: float = 0.0) -> tuple[float, list[float]]:
     """Write ``size`` bytes as the transport allows: 4 MiB ahead of the line. The end, and how long the line carries each piece."""
     written, took = 0, []
     while written < size:
@@ -231,14 +231,14 @@ def download(pieces: Pieces, bytes_per_s: float, size: int, begin_s: float = 0.0
 @pytest.mark.parametrize("megabits", [0.1, 1, 10, 100, 1000])
 def test_a_piece_of_a_download_takes_little_time_and_a_fast_line_has_few(megabits: float) -> None:
     speed = megabits * 125_000
-    _, took = download(Pieces(LIMITS, Instant(0.0)), speed, 100 << 20)
+    _, took = download(PieceSizer(LIMITS, Instant(0.0)), speed, 100 << 20)
     assert max(took) <= max(LIMITS.download_piece_bytes / speed, LIMITS.connection_queue_s / 4)
     if megabits >= 100:
         assert len(took) < 600
 
 
 def test_pieces_shrink_when_the_line_becomes_slow() -> None:
-    pieces = Pieces(LIMITS, Instant(0.0))
+    pieces = PieceSizer(LIMITS, Instant(0.0))
     end, took = download(pieces, 125e6, 100 << 20)
     assert took[-1] * 125e6 == pytest.approx(LIMITS.object_chunk_bytes, abs=1)
     _, took = download(pieces, 125e3, 20 << 20, end)
@@ -246,13 +246,13 @@ def test_pieces_shrink_when_the_line_becomes_slow() -> None:
 
 
 def test_a_round_trip_is_measured_now_and_then_and_the_shortest_counts() -> None:
-    line = Line(LIMITS, Instant(0.0), answers=True)
+    line = ConnectionState(LIMITS, Instant(0.0), peer_acks=True)
     took_s = iter((0.3, 0.1, 0.2))
     for now in range(35):
-        if question := line.question(Instant(now)):
-            line.answered(Instant(now + 0.01), question - 1)  # A late answer to an older question.
-            line.answered(Instant(now + next(took_s, 0.0)), question)
+        if question := line.next_ping(Instant(now)):
+            line.ping_echoed(Instant(now + 0.01), question - 1)  # A late answer to an older question.
+            line.ping_echoed(Instant(now + next(took_s, 0.0)), question)
             if now == 20:
                 assert line.round_trip_s == pytest.approx(0.1)
     assert next(took_s, None) is None, "every ten seconds"
-    assert Line(LIMITS, Instant(0.0), answers=False).question(Instant(99.0)) == 0
+    assert ConnectionState(LIMITS, Instant(0.0), peer_acks=False).next_ping(Instant(99.0)) == 0

@@ -13,7 +13,7 @@ from dcnr.devtools.sim.membership import Listed, founded
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Emit, Instant, LinkDown, LinkUp, Received, Send
 from dcnr.membership.community import Community
-from dcnr.membership.discovery import Candidate, Source, remembered_bytes
+from dcnr.membership.discovery import Candidate, PeerSource, remembered_bytes
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.protocol import messages as m
@@ -74,7 +74,7 @@ class Talk:
         self,
         who: Somebody,
         *,
-        sources: tuple[Source, ...] = (),
+        sources: tuple[PeerSource, ...] = (),
         nonce: str = "a",
         remembered: bytes = b"damaged",
         community: Community = COMMUNITY,

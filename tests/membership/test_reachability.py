@@ -15,10 +15,10 @@ from dcnr.membership.reachability import (
     REACHABLE,
     UNKNOWN,
     UNREACHABLE,
-    Answer,
-    Findings,
+    DialBackResult,
     PortMapping,
-    Verdict,
+    ReachabilityFacts,
+    ReachabilityVerdict,
     choose_relays,
     in_words,
     is_private,
@@ -33,26 +33,30 @@ from dcnr.membership.reachability import (
 PEER, OWNER = PeerId("a" * 40), PeerId("f" * 40)
 ORCHESTRATOR = "198.51.100.1:50050"
 OUTSIDE, INSIDE = "198.51.100.2", "192.168.7.2"
-BEHIND_ROUTER = Answer(by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=INSIDE, ports={50051: "no answer within 2 s"})
+BEHIND_ROUTER = DialBackResult(
+    by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=INSIDE, ports={50051: "no answer within 2 s"}
+)
 CONFIGURED = "host:50051"
 
 
-def findings(*answers: Answer, only_confirmed: bool = True, **others: Any) -> Findings:
-    return Findings(
+def findings(*answers: DialBackResult, only_confirmed: bool = True, **others: Any) -> ReachabilityFacts:
+    return ReachabilityFacts(
         peer=PEER, port=50051, configured=(CONFIGURED,), only_confirmed=only_confirmed, answers=answers, **others
     )
 
 
 def test_a_peer_announces_where_others_have_reached_it() -> None:
-    ipv4 = Answer(by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=OUTSIDE, ports={50051: ""})
-    ipv6 = Answer(by="[2001:db8::1]:50050", peer=OWNER, seen="2001:db8::2", near="2001:db8::2", ports={50051: ""})
+    ipv4 = DialBackResult(by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=OUTSIDE, ports={50051: ""})
+    ipv6 = DialBackResult(
+        by="[2001:db8::1]:50050", peer=OWNER, seen="2001:db8::2", near="2001:db8::2", ports={50051: ""}
+    )
     found = findings(ipv4, ipv6, relays=(ORCHESTRATOR,))
     assert found.addresses == (f"{OUTSIDE}:50051", "[2001:db8::2]:50051"), "no relay is needed"
     assert judge(found).state == REACHABLE
 
 
 def test_a_mapped_port_of_the_router_is_a_direct_address() -> None:
-    mapped = Answer(
+    mapped = DialBackResult(
         by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=INSIDE, ports={50051: "connection refused", 50052: ""}
     )
     found = findings(mapped, mapping=PortMapping(port=50052))
@@ -79,7 +83,9 @@ def test_without_a_relay_it_says_what_failed() -> None:
 
 
 def test_a_firewall_is_not_taken_for_a_router() -> None:
-    blocked = Answer(by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=OUTSIDE, ports={50051: "no answer within 2 s"})
+    blocked = DialBackResult(
+        by=ORCHESTRATOR, peer=OWNER, seen=OUTSIDE, near=OUTSIDE, ports={50051: "no answer within 2 s"}
+    )
     verdict = judge(findings(blocked))
     assert f"{OUTSIDE}:50051 is an address of this machine, but {ORCHESTRATOR} cannot connect to it" in verdict.reason
     assert "firewall" in verdict.advice
@@ -88,12 +94,12 @@ def test_a_firewall_is_not_taken_for_a_router() -> None:
 def test_a_peer_that_nobody_could_try_announces_what_its_owner_says() -> None:
     found = findings(not_asked="no orchestrator has answered yet")
     assert found.addresses == (CONFIGURED,)
-    assert judge(found) == Verdict(state=UNKNOWN, reason="no orchestrator has answered yet")
+    assert judge(found) == ReachabilityVerdict(state=UNKNOWN, reason="no orchestrator has answered yet")
 
 
 def test_peers_at_home_with_their_orchestrator_are_reached_from_elsewhere_through_it() -> None:
     """It sees a private address, which means nothing to others."""
-    seen = Answer(by="192.168.7.3:50050", peer=OWNER, seen=INSIDE, near=INSIDE, ports={50051: ""})
+    seen = DialBackResult(by="192.168.7.3:50050", peer=OWNER, seen=INSIDE, near=INSIDE, ports={50051: ""})
     found = findings(seen, relays=(seen.by,), names={seen.by: OWNER})
     assert found.addresses == (f"near/{OWNER}/{INSIDE}:50051", f"relay/{OWNER}/{PEER}")
     assert found.networks == {OWNER}
@@ -102,7 +108,7 @@ def test_peers_at_home_with_their_orchestrator_are_reached_from_elsewhere_throug
 
 
 def test_a_peer_on_the_machine_of_its_orchestrator_has_the_addresses_of_the_machine() -> None:
-    here = Answer(by="127.0.0.1:50050", peer=OWNER, seen="")
+    here = DialBackResult(by="127.0.0.1:50050", peer=OWNER, seen="")
     found = replace(
         findings(here, relays=(here.by,), names={here.by: OWNER}),
         configured=(f"{INSIDE}:50051", f"{OUTSIDE}:50051"),

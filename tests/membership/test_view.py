@@ -12,7 +12,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.membership.identity import RECORD, PeerRecord, sign
-from dcnr.membership.view import Known, View, network_of, place_of
+from dcnr.membership.view import View, ViewEntry, network_of, place_of
 from dcnr.protocol import messages as m
 
 KEY = CheapKey(b"")
@@ -24,7 +24,7 @@ def view(most: int = 1000) -> View:
     return View(me=PeerId("0" * 32), community=COMMUNITY, most=most, limits=LIMITS)
 
 
-def known(peer: str, *, address: str = "192.0.2.1:1", age_s: float = 0.0, sequence: int = 1) -> Known:
+def known(peer: str, *, address: str = "192.0.2.1:1", age_s: float = 0.0, sequence: int = 1) -> ViewEntry:
     """Ids of the first release, which do not follow from the key."""
     record = PeerRecord(
         peer=PeerId(peer),
@@ -38,7 +38,7 @@ def known(peer: str, *, address: str = "192.0.2.1:1", age_s: float = 0.0, sequen
         version_max=1,
     )
     signed = sign(KEY, RECORD, record.to_bytes())
-    return Known(signed=signed, record=record, place=place_of(peer), born=Instant(NOW - age_s))
+    return ViewEntry(signed=signed, record=record, place=place_of(peer), born=Instant(NOW - age_s))
 
 
 IDS = st.text("0123456789abcdef", min_size=32, max_size=32) | st.integers(0, 300).map(lambda n: f"{n:032x}")
@@ -82,7 +82,7 @@ def test_changes_are_counted_in_order() -> None:
         full.put(known(f"{number:032x}"), direct=True)
     first = full.get(PeerId("0" * 32))
     assert first is not None
-    full.bury(NOW, first)
+    full.mark_dead(NOW, first)
     assert [k.place for k in full.changed_after(2, 10)] == [2, 3, 4, 0]
     assert [k.place for k in full.changed_after(2, 2)] == [2, 3]
     assert full.changed_after(full.changes, 10) == []
@@ -95,7 +95,7 @@ def test_old_records_are_forgotten_and_dead_ones_later() -> None:
         full.put(known(f"{number:032x}", age_s=age_s), direct=True)
     dead = full.get(PeerId(f"{1:032x}"))
     assert dead is not None
-    full.bury(NOW, dead)
+    full.mark_dead(NOW, dead)
     full.sweep(NOW, keep=lambda peer: peer == f"{2:032x}")
     assert sorted(k.place for k in full) == [0, 1, 2]
     full.sweep(Instant(NOW + 0.11 * lifetime_s), keep=lambda peer: False)

@@ -290,12 +290,12 @@ class TestBadNetwork:
     ) -> None:
         failures: asyncio.Queue[bool] = asyncio.Queue()
 
-        class Noted(s3_errors.Failure):
+        class Noted(s3_errors.S3Failure):
             def __init__(self, error: Exception) -> None:
                 super().__init__(error)
                 failures.put_nowait(self.unsent)
 
-        monkeypatch.setattr("dcnr.store.s3.Failure", Noted)
+        monkeypatch.setattr("dcnr.store.s3.S3Failure", Noted)
         async with Proxy(s3.port, [LOSE_ANSWER]) as proxy:
             store = through(proxy, bucket)
             creating = asyncio.create_task(store.create("a", b"mine"))

@@ -7,12 +7,12 @@ import asyncio
 import grpc
 
 from dcnr.config import Limits
-from dcnr.transport.grpc.call_monitor import Watch
+from dcnr.transport.grpc.call_monitor import CallMonitor
 
 
 async def test_a_call_that_outlives_its_channel_is_cancelled_without_a_traceback(tmp_path) -> None:
     channel = grpc.aio.insecure_channel(f"unix:{tmp_path}/unused")
-    watch = Watch(channel, Limits(heartbeat_interval_s=0.01))
+    watch = CallMonitor(channel, Limits(heartbeat_interval_s=0.01))
     call = asyncio.get_running_loop().create_future()
     async with watch.over(call):
         await channel.close()

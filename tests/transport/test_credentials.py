@@ -13,7 +13,7 @@ from dcnr.ids import PeerId, Sha256
 from dcnr.membership.community import admit
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import Invite
-from dcnr.membership.rate_limit import Allowances
+from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import CreateInvite, GetStatus, InviteCreated, Join, Message, SessionList, SessionQuery
 from dcnr.roles.joining import client_security
 from dcnr.runtime.keys import PrivateKey, open_certificate
@@ -289,7 +289,7 @@ async def test_a_member_that_floods_loses_its_link_and_the_others_go_on(tmp_path
 
 async def test_strangers_share_few_calls_and_members_are_not_affected(tmp_path: Path) -> None:
     async with Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator") as orchestrator:
-        orchestrator.security._strangers = Allowances(0.001, 3.0)
+        orchestrator.security._non_members = TokenBuckets(0.001, 3.0)
         found = []
         for number in range(5):  # Each with a new key.
             caller = Member(tmp_path, PrivateKey(bytes([100 + number]) * 32), admitted=False).security
@@ -316,7 +316,7 @@ async def test_an_open_channel_uses_a_new_admission(tmp_path: Path) -> None:
 
 async def test_a_caller_that_asks_too_often_is_refused(tmp_path: Path) -> None:
     async with Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator") as orchestrator:
-        orchestrator.security._allowances = Allowances(0.001, 10.0)
+        orchestrator.security._allowances = TokenBuckets(0.001, 10.0)
         callers = [Member(tmp_path, key).security for key in (ANN, BOB)]
         async with OrchestratorClient(orchestrator.address, security=callers[0]) as client:
             for _ in range(10):

@@ -9,7 +9,7 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError, Refused, Unreachable
 from dcnr.protocol.messages import Capabilities
-from dcnr.transport.grpc.group import Leader, PartClient, Secret, lend
+from dcnr.transport.grpc.group import GroupCredentials, GroupMachineClient, Leader, lend
 from tests.waiting import until
 
 SECRET, OTHER = "0" * 32, "1" * 32
@@ -35,12 +35,12 @@ class Echo:
 
 async def leading():
     changes = asyncio.Queue()
-    leader = Leader(Secret(SECRET), OWN, changes.put_nowait)
+    leader = Leader(GroupCredentials(SECRET), OWN, changes.put_nowait)
     return leader, f"127.0.0.1:{await leader.listen('127.0.0.1:0')}", changes
 
 
 def lending(address, secret=SECRET, own=OWN):
-    return asyncio.create_task(asyncio.to_thread(lend, Secret(secret), address, own, Echo(), lambda: None))
+    return asyncio.create_task(asyncio.to_thread(lend, GroupCredentials(secret), address, own, Echo(), lambda: None))
 
 
 async def test_a_member_answers_its_leader_and_nobody_else():
@@ -48,7 +48,10 @@ async def test_a_member_answers_its_leader_and_nobody_else():
     lent = lending(address)
     (member,) = await changes.get()
     assert (member.memory_bytes, member.threads) == (1000, 2)
-    client, stranger = PartClient(Secret(SECRET), member.address), PartClient(Secret(OTHER), member.address)
+    client, stranger = (
+        GroupMachineClient(GroupCredentials(SECRET), member.address),
+        GroupMachineClient(GroupCredentials(OTHER), member.address),
+    )
     try:
         parcel = "head", [b"", bytes(range(251)) * (LIMITS.chunk_bytes // 100), b"end"]
         assert await asyncio.to_thread(client.call, parcel) == parcel
@@ -72,7 +75,9 @@ async def test_a_member_hears_once_why_it_is_idle():
     leader, address, changes = await leading()
     heard, loop = asyncio.Queue(), asyncio.get_running_loop()
     idle = partial(loop.call_soon_threadsafe, heard.put_nowait)
-    lent = asyncio.create_task(asyncio.to_thread(lend, Secret(SECRET), address, OWN, Echo(), lambda: None, idle))
+    lent = asyncio.create_task(
+        asyncio.to_thread(lend, GroupCredentials(SECRET), address, OWN, Echo(), lambda: None, idle)
+    )
     try:
         (member,) = await changes.get()
         leader.note(member.address, "untrusted")

@@ -17,8 +17,8 @@ from dcnr.transport.grpc import server as server_module
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.downloads import serve_read
 from dcnr.transport.grpc.generated import services_pb2
-from dcnr.transport.grpc.uplink import Transit, Uplink
-from dcnr.transport.grpc.uploads import Receiver
+from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
+from dcnr.transport.grpc.uploads import UploadReceiver
 from tests.proxy import Fault
 from tests.transport.test_lines import Context, Shelf, noise, put, storing
 
@@ -73,7 +73,7 @@ async def test_a_released_pnode_is_read_as_it_knows_it(monkeypatch: pytest.Monke
 
 
 async def test_the_oldest_interrupted_uploads_make_room() -> None:
-    receiver = Receiver(Shelf(), replace(LIMITS, interrupted_most=2), patient=True)
+    receiver = UploadReceiver(Shelf(), replace(LIMITS, interrupted_most=2), patient=True)
     for name in "abc":
         call = Context(services_pb2.PutChunk(key="k", size=2, upload=name))
         call.ended.set()
@@ -81,7 +81,7 @@ async def test_the_oldest_interrupted_uploads_make_room() -> None:
     assert list(receiver._arriving) == ["b", "c"]
 
 
-async def sending(transit: Transit, pieces: asyncio.Queue[tuple[Transit, int]]) -> None:
+async def sending(transit: ConnectionWindow, pieces: asyncio.Queue[tuple[ConnectionWindow, int]]) -> None:
     while True:
         size = transit.piece_bytes()
         await transit.begin(size, last=False)
@@ -90,8 +90,8 @@ async def sending(transit: Transit, pieces: asyncio.Queue[tuple[Transit, int]]) 
 
 async def test_connections_take_turns_and_share_what_may_be_in_transfer() -> None:
     limits = replace(LIMITS, connection_window_most_bytes=LIMITS.connection_window_least_bytes, uplink_pause_s=1e3)
-    uplink, pieces = Uplink(limits), asyncio.Queue[tuple[Transit, int]]()
-    transits = [Transit(limits, uplink) for _ in range(32)]
+    uplink, pieces = Uplink(limits), asyncio.Queue[tuple[ConnectionWindow, int]]()
+    transits = [ConnectionWindow(limits, uplink) for _ in range(32)]
     tasks = [asyncio.create_task(sending(transit, pieces)) for transit in transits]
     served = set()
     for _ in range(40):
@@ -119,7 +119,7 @@ async def test_a_silent_reader_gets_one_window_and_stops_no_other_one() -> None:
     serving = asyncio.create_task(serve_read(Holding(), limits, uplink, None, reader))
     await full.wait()
     assert not uplink.line.has_room()
-    await Transit(limits, uplink).begin(1, last=False)
+    await ConnectionWindow(limits, uplink).begin(1, last=False)
     reader.ended.set()
     await serving
     assert reader.written == limits.connection_window_least_bytes

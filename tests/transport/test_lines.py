@@ -24,11 +24,11 @@ from dcnr.transport.grpc import links
 from dcnr.transport.grpc import server as server_module
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.generated import link_pb2, services_pb2
-from dcnr.transport.grpc.link import Terms
+from dcnr.transport.grpc.link import Handshake
 from dcnr.transport.grpc.server import serve
 from dcnr.transport.grpc.transport import EOF
-from dcnr.transport.grpc.uplink import Transit
-from dcnr.transport.grpc.uploads import Receiver
+from dcnr.transport.grpc.uplink import ConnectionWindow
+from dcnr.transport.grpc.uploads import UploadReceiver
 from tests.coroutines import run
 from tests.proxy import REFUSE, Fault, Proxy
 from tests.transport.peers import DEADLINE_S, Peer, beat, frame_of
@@ -240,8 +240,8 @@ def as_released(peer: Peer) -> Peer:
             frame.hello.ClearField(name)
         return frame.SerializeToString()
 
-    def old_make(remote: Any, nonce: str, stream: Any, terms: Terms, **details: Any) -> Any:
-        return make(remote, nonce, stream, Terms(), **details)
+    def old_make(remote: Any, nonce: str, stream: Any, terms: Handshake, **details: Any) -> Any:
+        return make(remote, nonce, stream, Handshake(), **details)
 
     peer.hub._hello = old_hello  # type: ignore[method-assign]
     peer.hub._make = old_make  # type: ignore[method-assign]
@@ -254,8 +254,8 @@ async def test_a_peer_that_says_nothing_of_signs_of_life_is_not_given_up_for_sil
         await (b.linked(a) if old_dials else a.linked(b))
         # Another link is given up meanwhile, which takes as long as this one would have had.
         await a.linked(c)
-        a.hub._links[c.id].line.answers = True
-        c.hub._links[a.id].line.answers = False
+        a.hub._links[c.id].line.peer_acks = True
+        c.hub._links[a.id].line.peer_acks = False
         await a.events.count("down", 1)
         value = noise(3 << 20)
         large = Leave(reason="x" * (2 << 20))
@@ -323,7 +323,7 @@ def test_an_upload_goes_on_where_its_connection_broke() -> None:
 
 
 async def test_uploads_on_one_connection_share_what_may_be_in_transfer() -> None:
-    transit, sent = Transit(LIMITS), 0
+    transit, sent = ConnectionWindow(LIMITS), 0
 
     async def upload() -> None:
         nonlocal sent
@@ -543,7 +543,7 @@ class Context:
 
 
 async def test_a_call_that_ends_before_it_can_continue_an_upload_does_not_hold_it() -> None:
-    receiver = Receiver(Shelf(), replace(QUICK, begun_kept_s=0.1))
+    receiver = UploadReceiver(Shelf(), replace(QUICK, begun_kept_s=0.1))
     first = services_pb2.PutChunk(key="k", size=2, upload="u")
     one, other = Context(first), Context(first)
     reading = asyncio.create_task(receiver.serve(None, one))
@@ -611,7 +611,7 @@ async def test_a_transfer_whose_connection_is_closed_reports_it(kind: str) -> No
     asked = (PeerId("p"), SessionId("s"), Sha256("f" * 64), "token")
     async with DataClient(server.address, limits=QUICK) as client:
         if kind == "put to a released receiver":
-            client._released.add(server.address)
+            client._legacy_upload.add(server.address)
         transfer = client.get_object(*asked) if kind == "get" else client.put_object(*asked, b"xy")
         running = asyncio.create_task(transfer)
         await shelf.began.wait()

@@ -13,7 +13,7 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.ids import PeerId
-from dcnr.membership.reachability import REACHABLE, Answer, PortMapping, Verdict, relayed_address
+from dcnr.membership.reachability import REACHABLE, DialBackResult, PortMapping, ReachabilityVerdict, relayed_address
 from dcnr.transport.grpc import reach as module
 from dcnr.transport.grpc.reach import Reach
 from tests.transport.peers import Peer
@@ -32,18 +32,18 @@ class World:
         self.names: dict[str, str] = {}
         """Who answers, if one peer has several addresses."""
         self.asked: list[str] = []
-        self.verdicts: list[Verdict] = []
+        self.verdicts: list[ReachabilityVerdict] = []
         self.announced: list[tuple[str, ...]] = []
         self.changed = asyncio.Event()
         monkeypatch.setattr(module, "ask", self.ask)
 
-    async def ask(self, _channels: Any, address: str, _peer: str, ports: Sequence[int], _limits: Any) -> Answer:
+    async def ask(self, _channels: Any, address: str, _peer: str, ports: Sequence[int], _limits: Any) -> DialBackResult:
         self.asked.append(address)
         self.changed.set()
         if self.silent:
             raise Unreachable("no answer")
         reasons = {port: "" if port in self.open_ports else "connection refused" for port in ports}
-        return Answer(
+        return DialBackResult(
             by=address,
             peer=PeerId(self.names.get(address, address)),
             seen=OUTSIDE,

@@ -9,8 +9,8 @@ from dcnr.machine import Instant
 from dcnr.membership.contacts import Contacts
 from dcnr.membership.identity import PeerRecord
 from dcnr.membership.probing import Probing
-from dcnr.membership.rng import Draws
-from dcnr.membership.view import Known, View
+from dcnr.membership.rng import SeededRandom
+from dcnr.membership.view import View, ViewEntry
 from dcnr.protocol import messages as m
 
 RECORDS_MOST = 50
@@ -20,11 +20,11 @@ WAIT_ROUNDS = 5
 """Rounds before a missing record is fetched from another orchestrator: most peers send theirs to every orchestrator themselves."""
 
 
-class Comparison:
+class AntiEntropy:
     """One orchestrator's side of the anti-entropy protocol. ``record``: its own peer record."""
 
     def __init__(
-        self, *, record: PeerRecord, view: View, contacts: Contacts, probing: Probing, limits: Limits, draws: Draws
+        self, *, record: PeerRecord, view: View, contacts: Contacts, probing: Probing, limits: Limits, rng: SeededRandom
     ) -> None:
         self._me = record.peer
         self._name = record.incarnation.nonce
@@ -33,14 +33,14 @@ class Comparison:
         self._contacts = contacts
         self._probing = probing
         self._limits = limits
-        self._draws = draws
+        self._rng = rng
         self._rounds = 0
         self._seen: dict[PeerId, tuple[str, int]] = {}
         """For each other orchestrator the name of its view, and the number of the last change that is known here."""
-        self._wanted: dict[PeerId, tuple[PeerId, int]] = {}
+        self._missing: dict[PeerId, tuple[PeerId, int]] = {}
         """Peers whose newest records are missing, the orchestrator that has them, and the round in which it is asked."""
 
-    def go_round(self) -> None:
+    def run_round(self) -> None:
         self._rounds += 1
         others = self._contacts.orchestrators
         if others:
@@ -82,13 +82,13 @@ class Comparison:
         elif (
             known is None or _is_rival(known, version) or (who not in self._contacts and order > known.record.age_order)
         ):
-            self._wanted.setdefault(who, (peer, self._rounds + WAIT_ROUNDS))
+            self._missing.setdefault(who, (peer, self._rounds + WAIT_ROUNDS))
 
     def _fetch(self) -> None:
         asked: dict[PeerId, list[PeerId]] = {}
-        for who, (peer, due) in list(self._wanted.items()):
+        for who, (peer, due) in list(self._missing.items()):
             if peer not in self._contacts:
-                del self._wanted[who]
+                del self._missing[who]
             elif due <= self._rounds:
                 asked.setdefault(peer, []).append(who)
         for peer, wanted in asked.items():
@@ -97,8 +97,8 @@ class Comparison:
 
     def learned(self, who: PeerId, source: PeerId) -> None:
         """Note that ``source`` has sent the record of ``who``, which need not be fetched any more."""
-        if who == source or self._wanted.get(who, ("", 0))[0] == source:
-            self._wanted.pop(who, None)
+        if who == source or self._missing.get(who, ("", 0))[0] == source:
+            self._missing.pop(who, None)
 
     def refresh(self, now: Instant) -> None:
         """Ask for newer records of the peers without a link that have not brought one."""
@@ -106,10 +106,10 @@ class Comparison:
         for known in self._view if others else ():
             stale = not known.gone and now - known.born > 1.25 * self._limits.record_renewal_s
             if stale and known.record.peer not in self._contacts:
-                self._wanted[known.record.peer] = self._draws.sample(others, 1)[0], self._rounds
+                self._missing[known.record.peer] = self._rng.sample(others, 1)[0], self._rounds
 
 
-def _is_rival(known: Known, version: m.PeerVersion) -> bool:
+def _is_rival(known: ViewEntry, version: m.PeerVersion) -> bool:
     """Whether this is the record of another process with the same key."""
     here = known.record.incarnation
     return here.boot == version.boot and not any(nonce.startswith(version.nonce) for nonce in (here.nonce, known.rival))

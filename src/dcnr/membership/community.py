@@ -139,13 +139,13 @@ class Community:
         if peer in self.blocked or not may_have(peer, key):
             return frozenset()
         charter, name = self.charter, key.hex()
-        found = {ORCHESTRATOR} if name in charter.orchestrators else set[str]()
+        roles = {ORCHESTRATOR} if name in charter.orchestrators else set[str]()
         if peer == peer_of(key):  # Otherwise a person could take the random id of a PNode of the first release.
             people = (PRODUCER, charter.producers), (GOVERNOR, charter.keys), (OPERATOR, charter.operators)
-            found |= {role for role, keys in people if name in keys}
-        if found or any(self._admits(signed, peer, name) for signed in admissions):
-            found.add(MEMBER)
-        return frozenset(found)
+            roles |= {role for role, keys in people if name in keys}
+        if roles or any(self._admits(signed, peer, name) for signed in admissions):
+            roles.add(MEMBER)
+        return frozenset(roles)
 
     def _admits(self, signed: m.Signed, peer: PeerId, key: str) -> bool:
         if signed.key.hex() not in self.charter.orchestrators or not is_signed(signed, ADMISSION, self.verify):
@@ -219,11 +219,11 @@ class Community:
             f"`dcnr charter propose --add-producer {key}`"
         )
 
-    def check_version(self, said: m.Descriptor) -> None:
+    def check_version(self, descriptor: m.Descriptor) -> None:
         """Raises :class:`VersionMismatch` for a member that is too old for the charter."""
-        if said.version_max < self.charter.protocol_min:
+        if descriptor.version_max < self.charter.protocol_min:
             raise VersionMismatch(
-                f"{said.role} {said.peer} speaks protocol versions {said.version_min} to {said.version_max}, and the charter of "
+                f"{descriptor.role} {descriptor.peer} speaks protocol versions {descriptor.version_min} to {descriptor.version_max}, and the charter of "
                 f"community {self.id[:12]} asks for {self.charter.protocol_min} or later: update it"
             )
 
@@ -289,7 +289,7 @@ COMMUNITY = "community.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Remembered:
+class SavedCommunity:
     community: str
     addresses: tuple[str, ...]
     """Addresses of the community's orchestrators."""
@@ -301,11 +301,11 @@ def remembered(community: Community, addresses: Iterable[str]) -> bytes:
     return json_bytes({"community": community.id, "addresses": list(addresses), "charters": envelopes})
 
 
-def recall(data: bytes) -> Remembered:
+def recall(data: bytes) -> SavedCommunity:
     """Parse the community file of a home. Raises :class:`ProtocolError` if it is damaged."""
     try:
         value = json.loads(data)
-        return Remembered(
+        return SavedCommunity(
             community=str(value["community"]),
             addresses=tuple(map(str, value["addresses"])),
             charters=tuple(str(envelope).encode() for envelope in value["charters"]),

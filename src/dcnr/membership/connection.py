@@ -17,7 +17,7 @@ from dcnr.membership.liveness import Colour, Pulse
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Asked:
+class _Unacked:
     """A chunk that the peer will acknowledge. Offsets count all bytes that were sent on the connection."""
 
     end: int
@@ -28,12 +28,12 @@ class _Asked:
     """Time at which ``delivered`` was last updated before the chunk was sent."""
 
 
-class Line:
-    """Send window, bandwidth estimate and liveness at one end of a connection. ``answers``: the peer sends keepalives and acknowledgments.
+class ConnectionState:
+    """Send window, bandwidth estimate and liveness at one end of a connection. ``peer_acks``: the peer sends keepalives and acknowledgments.
     A peer of an older version does neither: it never counts as silent, and the transport limits the bytes in flight."""
 
-    def __init__(self, limits: Limits, now: Instant, *, answers: bool) -> None:
-        self.answers = answers
+    def __init__(self, limits: Limits, now: Instant, *, peer_acks: bool) -> None:
+        self.peer_acks = peer_acks
         self.window_bytes = limits.connection_window_least_bytes
         """The send window: most bytes in flight."""
         self.bytes_per_s = 0.0
@@ -44,18 +44,18 @@ class Line:
         """The shortest measured round trip; 0 = none yet."""
         self._limits = limits
         self._pulse = Pulse(heard_at=now)
-        self._looked_at = now
+        self._ticked_at = now
         self._wrote_at = now
         self._sent = 0
         self._delivered = 0
         self._delivered_at = now
-        self._asked: deque[_Asked] = deque()
+        self._unacked: deque[_Unacked] = deque()
         self._full_at = -1
         """Bytes that had been sent when the window was last full."""
         self._waited = 0
         """Surplus of recent chunks with a queueing delay over those without one."""
-        self._question = 0
-        self._asked_at = Instant(now - limits.round_trip_interval_s)
+        self._ping = 0
+        self._pinged_at = Instant(now - limits.round_trip_interval_s)
 
     # --- liveness ----------------------------------------------------------------------------------------
 
@@ -67,31 +67,31 @@ class Line:
         """Record a write, which serves as a keepalive for the peer."""
         self._wrote_at = now
 
-    def look(self, now: Instant) -> tuple[bool, str]:
+    def tick(self, now: Instant) -> tuple[bool, str]:
         """Returns whether a keepalive is due, and why the peer counts as lost, or ''. Call it every ``heartbeat_interval_s``."""
         interval_s = self._limits.heartbeat_interval_s
-        gap_s, self._looked_at = now - self._looked_at, now
+        gap_s, self._ticked_at = now - self._ticked_at, now
         if gap_s > 2 * interval_s:
             # This process was paused, and messages from that time have not been read yet.
             self._pulse.shift(gap_s, now)
-        due = self.answers and now - self._wrote_at > 0.9 * interval_s
-        if self.answers and self._pulse.colour(now, self._limits) is Colour.RED:
+        due = self.peer_acks and now - self._wrote_at > 0.9 * interval_s
+        if self.peer_acks and self._pulse.colour(now, self._limits) is Colour.RED:
             return due, f"the peer was silent for {now - self._pulse.heard_at:.1f} s"
         return due, ""
 
     # --- round trips ---------------------------------------------------------------------------------------
 
-    def question(self, now: Instant) -> int:
+    def next_ping(self, now: Instant) -> int:
         """Returns the number of a new ping, which the peer echoes at once; 0 = none is due."""
-        if not self.answers or now - self._asked_at < self._limits.round_trip_interval_s:
+        if not self.peer_acks or now - self._pinged_at < self._limits.round_trip_interval_s:
             return 0
-        self._asked_at, self._question = now, self._question + 1
-        return self._question
+        self._pinged_at, self._ping = now, self._ping + 1
+        return self._ping
 
-    def answered(self, now: Instant, question: int) -> None:
+    def ping_echoed(self, now: Instant, ping: int) -> None:
         """Record the echo of a ping as a round-trip sample."""
-        if question == self._question:
-            took_s = now - self._asked_at
+        if ping == self._ping:
+            took_s = now - self._pinged_at
             self.round_trip_s = min(self.round_trip_s or took_s, took_s)
 
     # --- bytes in flight -----------------------------------------------------------------------------------
@@ -99,15 +99,15 @@ class Line:
     @property
     def piece_bytes(self) -> int:
         """Size of a piece: small compared with the window, so that urgent messages do not wait long."""
-        if not self.answers:
+        if not self.peer_acks:
             return self._limits.chunk_bytes
         return min(max(self.window_bytes // 8, self._limits.chunk_least_bytes), self._limits.chunk_bytes)
 
     def has_room(self) -> bool:
         """Whether the window has room for another piece. If not, an acknowledgment makes room."""
-        on_its_way = self._sent - self._delivered
+        in_flight = self._sent - self._delivered
         # If no acknowledgment is due, the next piece requests one, because the window may have shrunk since the last one.
-        if not self.answers or not self._asked or on_its_way + self.piece_bytes <= self.window_bytes:
+        if not self.peer_acks or not self._unacked or in_flight + self.piece_bytes <= self.window_bytes:
             return True
         self._full_at = self._sent
         return False
@@ -117,28 +117,30 @@ class Line:
         if self._sent == self._delivered:
             self._delivered_at = now  # The connection was idle, which does not mean that it is slow.
         self._sent += size
-        if not (self.answers and ask):
+        if not (self.peer_acks and ask):
             return False
-        asked = self._asked[-1].end if self._asked else self._delivered
+        asked = self._unacked[-1].end if self._unacked else self._delivered
         if self._sent - asked < self.window_bytes // 8:
             return False
-        self._asked.append(_Asked(end=self._sent, at=now, delivered=self._delivered, delivered_at=self._delivered_at))
+        self._unacked.append(
+            _Unacked(end=self._sent, at=now, delivered=self._delivered, delivered_at=self._delivered_at)
+        )
         return True
 
     def lost(self, size: int) -> None:
         """Record that ``size`` bytes will never be acknowledged. They say nothing of the speed."""
         if size > 0:
             self._sent = max(self._sent - size, self._delivered)
-            self._asked.clear()
+            self._unacked.clear()
 
     def arrived(self, now: Instant, total: int) -> None:
         """Process an acknowledgment of ``total`` bytes since the start of the connection, and update the estimates and the window."""
         if total <= self._delivered:
             return
         self._delivered, self._delivered_at = min(total, self._sent), now
-        newest: _Asked | None = None
-        while self._asked and self._asked[0].end <= self._delivered:
-            newest = self._asked.popleft()
+        newest: _Unacked | None = None
+        while self._unacked and self._unacked[0].end <= self._delivered:
+            newest = self._unacked.popleft()
         if newest is None or now <= newest.at:
             return
         took_s = now - newest.at
@@ -159,7 +161,7 @@ class Line:
         self.window_bytes = int(min(max(window, least), most))
 
 
-class Pieces:
+class PieceSizer:
     """Chooses the message sizes of a download without acknowledgments.
 
     A reader only notices complete messages, so on a slow connection they must be small. On a fast one large ones cost less. The speed is

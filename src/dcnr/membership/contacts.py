@@ -11,10 +11,10 @@ from dcnr.ids import PeerId
 from dcnr.machine import Close, Dial, Effect, Instant, LinkUp, Send
 from dcnr.membership.community import ORCHESTRATOR
 from dcnr.membership.discovery import Candidate
-from dcnr.membership.rate_limit import Allowance
+from dcnr.membership.rate_limit import TokenBucket
 from dcnr.membership.reachability import host_of
-from dcnr.membership.rng import Draws
-from dcnr.membership.view import Known
+from dcnr.membership.rng import SeededRandom
+from dcnr.membership.view import ViewEntry
 from dcnr.protocol import messages as m
 
 FLOODS = "it sends too many messages, or invalid ones"
@@ -34,19 +34,19 @@ class Contact:
     """The peer's IP address, if that is certain."""
     since: Instant
     heard_at: Instant
-    known: Known | None
+    known: ViewEntry | None
     """The peer's entry in the view, with its signed record."""
     unanswered: int = 0
     """Number of consecutive probes that the peer has not answered."""
     to_confirm: int = 0
     """Sequence of our record that this orchestrator has not confirmed; 0 = none."""
-    told: int = 0
+    resends: int = 0
     """Number of times that our record was sent again without a confirmation."""
-    tell_in: int = 0
+    resend_in: int = 0
     """Gossip rounds until our record is sent again."""
     refuted: int = 0
     """The round in which the peer was last asked to refute its death."""
-    allowance: Allowance
+    allowance: TokenBucket
 
 
 @dataclass(slots=True, kw_only=True)
@@ -63,7 +63,7 @@ class Contacts(dict[PeerId, Contact]):
         *,
         orchestrates: bool,
         limits: Limits,
-        draws: Draws,
+        rng: SeededRandom,
         emit: Callable[[str, Mapping[str, Any]], None],
         out: list[Effect],
     ) -> None:
@@ -72,7 +72,7 @@ class Contacts(dict[PeerId, Contact]):
         """The linked peers that are orchestrators."""
         self._orchestrates = orchestrates
         self._limits = limits
-        self._draws = draws
+        self._rng = rng
         self._emit = emit
         self._out = out
         self._attempts: dict[str, _Attempts] = {}
@@ -80,7 +80,7 @@ class Contacts(dict[PeerId, Contact]):
         self._excluded: dict[PeerId, Instant] = {}
         """Peers that have flooded this one, and until when they get no link."""
 
-    def up(self, now: Instant, event: LinkUp, known: Known | None) -> Contact | None:
+    def up(self, now: Instant, event: LinkUp, known: ViewEntry | None) -> Contact | None:
         """Add the peer of a new link. Returns ``None``, and closes the link, if the peer is banned for flooding."""
         peer, limits = event.peer, self._limits
         if self._excluded.get(peer, now) > now:
@@ -92,7 +92,7 @@ class Contacts(dict[PeerId, Contact]):
             since=now,
             heard_at=now,
             known=known,
-            allowance=Allowance(limits.gossip_messages_per_s, limits.gossip_burst, now),
+            allowance=TokenBucket(limits.gossip_messages_per_s, limits.gossip_burst, now),
         )
         if contact.orchestrates:
             self.orchestrators[peer] = contact
@@ -143,7 +143,7 @@ class Contacts(dict[PeerId, Contact]):
         count = self.attempts(key) + 1
         pause_rounds = min(2.0 * count, PAUSE_ROUNDS if count < MANY_ATTEMPTS else LONG_PAUSE_ROUNDS)
         pause_s = self._limits.gossip_interval_s * pause_rounds
-        next_at = Instant(now + pause_s * (0.5 + 0.5 * self._draws.share()))
+        next_at = Instant(now + pause_s * (0.5 + 0.5 * self._rng.share()))
         self._attempts[key] = _Attempts(count=count, next_at=next_at)
         self._out.append(Dial(peer=PeerId("") if registers else candidate.peer, addresses=candidate.addresses))
         return True

@@ -28,13 +28,13 @@ class Candidate:
     addresses: tuple[str, ...]
 
 
-class Source(Protocol):
+class PeerSource(Protocol):
     """A source of peers to dial. It is polled as long as the community is out of reach."""
 
     def candidates(self) -> Sequence[Candidate]: ...
 
 
-class Remembered:
+class RememberedPeers:
     """The peers that were known before the last restart, read from :data:`REMEMBERED`. Damaged data counts as none."""
 
     def __init__(self, data: bytes | None) -> None:

@@ -22,23 +22,23 @@ from dcnr.config import Limits
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId
 from dcnr.machine import Effect, Event, Instant, LinkDown, LinkUp, Persist, Received
-from dcnr.membership.anti_entropy import RECORDS_MOST, VERSIONS_MOST, Comparison
+from dcnr.membership.anti_entropy import RECORDS_MOST, VERSIONS_MOST, AntiEntropy
 from dcnr.membership.community import ORCHESTRATOR, Community
 from dcnr.membership.contacts import Contact, Contacts
 from dcnr.membership.discovery import (
     REMEMBERED,
     REMEMBERED_MOST,
     Candidate,
-    Remembered,
-    Source,
+    PeerSource,
+    RememberedPeers,
     remembered_bytes,
 )
 from dcnr.membership.identity import RECORD, PeerRecord, Signer, peer_of, sign
 from dcnr.membership.lookup import Lookup
 from dcnr.membership.probing import HELPERS, Probing
 from dcnr.membership.reachability import leads_to
-from dcnr.membership.rng import Draws
-from dcnr.membership.view import PLACE_BITS, Known, News, View, place_of
+from dcnr.membership.rng import SeededRandom
+from dcnr.membership.view import PLACE_BITS, RecordChange, View, ViewEntry, place_of
 from dcnr.protocol import messages as m
 
 MESSAGES = (
@@ -50,7 +50,7 @@ MESSAGES = (
     m.Probe,
     m.ProbeAnswer,
 )
-FOUND = 6
+FIND_RECORDS_MOST = 6
 """Most records in the answer to :class:`~dcnr.protocol.gossip.FindPeers`."""
 NEW_ROUNDS = 12
 """Rounds after its start in which a peer asks for others every round. Later it asks at this interval, only for missing orchestrators."""
@@ -91,7 +91,7 @@ class Gossip:
         *,
         presence: Presence,
         community: Community,
-        sources: Sequence[Source],
+        sources: Sequence[PeerSource],
         registered: Callable[[PeerId], Collection[str]],
         in_use: Callable[[PeerId], bool],
         emit: Callable[[str, Mapping[str, Any]], None],
@@ -116,30 +116,28 @@ class Gossip:
         self._changes = -1
         """Value of ``Community.changes`` for which ``_keys``, the keys of the orchestrators, were read."""
         self._keys: frozenset[str] = frozenset()
-        self._orchestrators: dict[PeerId, Known] = {}
+        self._orchestrators: dict[PeerId, ViewEntry] = {}
         """The known orchestrators that the charter names. They are dialed forever, even if they seem to be dead."""
-        self._sources = (Remembered(presence.remembered), *sources)
+        self._sources = (RememberedPeers(presence.remembered), *sources)
         self._registered = registered
         self._in_use = in_use
         self._emit = emit
         self._limits = limits
-        self._draws = draws = Draws(seed)
+        self._rng = rng = SeededRandom(seed)
         self._out = out
-        self._contacts = contacts = Contacts(
-            orchestrates=self.orchestrates, limits=limits, draws=draws, emit=emit, out=out
-        )
+        self._contacts = contacts = Contacts(orchestrates=self.orchestrates, limits=limits, rng=rng, emit=emit, out=out)
         self._probing = probing = Probing(
             orchestrates=self.orchestrates,
             view=view,
             contacts=contacts,
             is_confirmed=self._is_confirmed,
             limits=limits,
-            draws=draws,
+            rng=rng,
         )
-        self._comparison: Comparison | None = None
+        self._anti_entropy: AntiEntropy | None = None
         if self.orchestrates:
-            self._comparison = Comparison(
-                record=record, view=view, contacts=contacts, probing=probing, limits=limits, draws=draws
+            self._anti_entropy = AntiEntropy(
+                record=record, view=view, contacts=contacts, probing=probing, limits=limits, rng=rng
             )
         self._lookups: dict[PeerId, Lookup] = {}
         self._rival = ""
@@ -168,7 +166,7 @@ class Gossip:
                 if contact is not None:
                     if isinstance(message, MESSAGES):
                         self._received(now, peer, contact, message)
-                    self._let_refute(peer, contact)
+                    self._request_refutation(peer, contact)
                 return isinstance(message, MESSAGES)
         return False
 
@@ -184,16 +182,16 @@ class Gossip:
             return
         if now - self._round_at > interval_s:
             self._probing.paused()
-        self._look_at_community(now)
+        self._apply_community_changes(now)
         self._round_at = Instant(now + interval_s)
         self._rounds += 1
-        self._tell_again(now)
+        self._resend_record(now)
         self._keep_links(now)
         self._ask_for_peers()
         self._search(now)
-        if self._comparison is not None:
-            self._comparison.go_round()
-        self._probing.go_round(now)
+        if self._anti_entropy is not None:
+            self._anti_entropy.run_round()
+        self._probing.run_round(now)
         if self._rounds % SWEEP_ROUNDS == 0:
             self._sweep(now)
         if self._rounds % REMEMBER_ROUNDS == 0:
@@ -208,21 +206,21 @@ class Gossip:
     def seek(self, peer: PeerId) -> None:
         """Find a peer whose addresses are unknown or wrong, and open a link to it."""
         if peer not in self._lookups and peer not in self._contacts and len(self._lookups) < LOOKUPS_MOST:
-            known = self.view.closest(place_of(peer), FOUND, lambda k: not k.gone and k.record.peer != peer)
+            known = self.view.closest(place_of(peer), FIND_RECORDS_MOST, lambda k: not k.gone and k.record.peer != peer)
             self._lookups[peer] = Lookup(peer, known)
 
     # --- links ----------------------------------------------------------------------------------------------
 
     def _up(self, now: Instant, event: LinkUp) -> None:
         peer = event.peer
-        self._look_at_community(now)
+        self._apply_community_changes(now)
         contact = self._contacts.up(now, event, self._orchestrators.get(peer) or self.view.get(peer))
         if contact is None:
             return
         if contact.orchestrates and now - self._signed_at > RENEWED_S:
             self._renew(now)  # It may have taken this peer for dead, and only a newer record refutes that.
         if contact.orchestrates or not self.orchestrates:
-            self._tell(now, peer, contact)
+            self._send_record(now, peer, contact)
         if contact.orchestrates and (contact.known is None or contact.known.record.incarnation != event.incarnation):
             # An orchestrator has many PNodes, so it only sends its record to those that ask for it.
             self._contacts.send(peer, m.WantRecords(peers=(peer,)))
@@ -240,7 +238,7 @@ class Gossip:
             if known is not None and not event.reason.endswith(SURPLUS):
                 self._probing.suspect(now, known)
         elif known is not None and not self.orchestrates and self._contacts.attempts(event.peer) > 1:
-            self.view.bury(now, known)
+            self.view.mark_dead(now, known)
 
     def _keep_links(self, now: Instant) -> None:
         """Keep links to the orchestrators and, as a PNode, to some neighbours."""
@@ -259,11 +257,11 @@ class Gossip:
         neighbours = len(contacts) - len(contacts.orchestrators) - self._probing.silent()
         if not self.orchestrates and contacts and neighbours < self._limits.neighbours_least:
             # Every second one is close to this peer, which makes searches end where they should.
-            target = place_of(self.me) if neighbours % 2 else self._draws.word() << 64 | self._draws.word()
+            target = place_of(self.me) if neighbours % 2 else self._rng.word() << 64 | self._rng.word()
             for known in self.view.closest(target, 1, lambda k: self._is_free(now, k)):
                 contacts.dial(now, _candidate(known))
 
-    def _is_free(self, now: Instant, known: Known) -> bool:
+    def _is_free(self, now: Instant, known: ViewEntry) -> bool:
         """Whether a PNode can be dialled as a neighbour. What only other PNodes say of it counts if there is no orchestrator."""
         record = known.record
         usable = not known.gone and record.role != ORCHESTRATOR and bool(record.addresses)
@@ -275,7 +273,7 @@ class Gossip:
         neighbours = self._contacts.pnodes()
         old_s = SWEEP_ROUNDS * self._limits.gossip_interval_s
         idle = [p for p in neighbours if now - self._contacts[p].since > old_s and not self._in_use(p)]
-        for peer in self._draws.sample(idle, max(0, len(neighbours) - 2 * self._limits.neighbours_least)):
+        for peer in self._rng.sample(idle, max(0, len(neighbours) - 2 * self._limits.neighbours_least)):
             self._contacts.close(peer, SURPLUS)
 
     # --- messages -------------------------------------------------------------------------------------------
@@ -289,7 +287,7 @@ class Gossip:
             self._probing.suspicions.pop(peer, None)
         return contact
 
-    def _let_refute(self, peer: PeerId, contact: Contact) -> None:
+    def _request_refutation(self, peer: PeerId, contact: Contact) -> None:
         """If a peer that speaks counts as dead, ask for a newer record. Its message may just have brought one."""
         known = self.view.get(peer) if self.orchestrates and contact.refuted < self._rounds else None
         if known is not None and known.gone:
@@ -313,10 +311,10 @@ class Gossip:
                 case m.FindPeers(target=target):
                     self._find(now, peer, target)
                 case m.WantRecords(peers=peers):
-                    self._give(now, peer, peers)
+                    self._send_wanted(now, peer, peers)
                 case m.CompareViews():
-                    if self._comparison is not None and contact.orchestrates:
-                        self._comparison.answer(peer, message)
+                    if self._anti_entropy is not None and contact.orchestrates:
+                        self._anti_entropy.answer(peer, message)
         except ProtocolError:
             self._contacts.affords(now, peer, INVALID_COST)
 
@@ -337,7 +335,7 @@ class Gossip:
     # --- records of others ----------------------------------------------------------------------------------
 
     def _records(self, now: Instant, peer: PeerId, contact: Contact, message: m.PeerRecords) -> None:
-        found: list[Known] = []
+        found: list[ViewEntry] = []
         for aged in message.records[:RECORDS_MOST]:
             if not self._contacts.affords(now, peer):
                 return
@@ -354,7 +352,7 @@ class Gossip:
             if lookup.target == message.target:
                 lookup.answered(peer, found)
 
-    def _learn(self, now: Instant, peer: PeerId, contact: Contact, known: Known) -> None:
+    def _learn(self, now: Instant, peer: PeerId, contact: Contact, known: ViewEntry) -> None:
         """Merge a record into the view. ``peer`` has sent it, as its own or as that of another peer."""
         who, order = known.record.peer, known.record.age_order
         own, old = who == peer, self.view.get(who)
@@ -367,7 +365,7 @@ class Gossip:
             if old is None or order > old.record.age_order:
                 self._probing.claims.claim(now, known, peer)
             return
-        news = self.view.put(known, direct=proven)
+        change = self.view.put(known, direct=proven)
         current = self.view.get(who) or known
         if own:
             contact.known = current
@@ -375,18 +373,18 @@ class Gossip:
                 self._confirm(peer, contact, current)
             else:
                 current.gone_at = None
-        if self._comparison is not None:
-            self._comparison.learned(who, peer)
+        if self._anti_entropy is not None:
+            self._anti_entropy.learned(who, peer)
         for other in self._probing.learned(known, proven=proven):
             self._share(now, other, [known])
-        if news is News.RIVAL:
+        if change is RecordChange.RIVAL:
             self._tell_of_rival(now, peer, current, known)
-        if self._governs(current):
+        if self._is_chartered(current):
             self._orchestrators[who] = current
-            if news is News.CHANGED:
+            if change is RecordChange.CHANGED:
                 self._pass_on(now, peer, current)
 
-    def _confirm(self, peer: PeerId, contact: Contact, known: Known) -> None:
+    def _confirm(self, peer: PeerId, contact: Contact, known: ViewEntry) -> None:
         """Tell a peer which of its records is known here. If it counts as dead, it answers with a newer one, which will convince the
         other orchestrators, too."""
         if known.gone and contact.refuted == self._rounds:
@@ -394,13 +392,13 @@ class Gossip:
         contact.refuted = self._rounds if known.gone else 0
         self._contacts.send(peer, m.PeerVersions(versions=(known.version(),)))
 
-    def _pass_on(self, now: Instant, source: PeerId, known: Known) -> None:
+    def _pass_on(self, now: Instant, source: PeerId, known: ViewEntry) -> None:
         """Flood the record of a new or moved orchestrator from link to link at once, because everybody must know it."""
         others = [peer for peer in self._contacts.pnodes() if peer not in (source, known.record.peer)]
-        for peer in self._draws.sample(others, HELPERS) if self.orchestrates else others:
+        for peer in self._rng.sample(others, HELPERS) if self.orchestrates else others:
             self._share(now, peer, [known])
 
-    def _tell_of_rival(self, now: Instant, peer: PeerId, current: Known, rival: Known) -> None:
+    def _tell_of_rival(self, now: Instant, peer: PeerId, current: ViewEntry, rival: ViewEntry) -> None:
         """Notify two processes that have the same key, over their links or through the orchestrator that knows the other one."""
         nonce = rival.record.incarnation.nonce
         if current.rival != nonce:
@@ -408,7 +406,7 @@ class Gossip:
             self._share(now, current.record.peer, [rival])
             self._share(now, peer, [current])
 
-    def _share(self, now: Instant, peer: PeerId, known: Sequence[Known], target: str = "") -> None:
+    def _share(self, now: Instant, peer: PeerId, known: Sequence[ViewEntry], target: str = "") -> None:
         contact = self._contacts.get(peer)
         if contact is None:
             return
@@ -417,26 +415,28 @@ class Gossip:
         if records or target:
             self._contacts.send(peer, m.PeerRecords(records=records, target=target))
 
-    def _is_confirmed(self, known: Known) -> bool:
+    def _is_confirmed(self, known: ViewEntry) -> bool:
         """Whether others can be told to connect to a peer: its addresses are its own."""
         record = known.record
-        return known.confirmed or self._governs(known) or set(record.addresses) <= set(self._registered(record.peer))
+        return (
+            known.confirmed or self._is_chartered(known) or set(record.addresses) <= set(self._registered(record.peer))
+        )
 
-    def _is_valid(self, now: Instant, known: Known) -> bool:
+    def _is_valid(self, now: Instant, known: ViewEntry) -> bool:
         """Whether a record is passed on. Those of orchestrators do not expire, so that they can be found after any time."""
-        return now - known.born <= self._limits.record_lifetime_s or self._governs(known)
+        return now - known.born <= self._limits.record_lifetime_s or self._is_chartered(known)
 
     def _find(self, now: Instant, peer: PeerId, target: str) -> None:
         if target == "":
             self._share(now, peer, [k for p, k in self._orchestrators.items() if p != peer and not k.gone])
             return
 
-        def fit(known: Known) -> bool:
+        def fit(known: ViewEntry) -> bool:
             return not known.gone and known.record.peer != peer and self._is_confirmed(known)
 
-        self._share(now, peer, self.view.closest(place_of(target), FOUND, fit), target)
+        self._share(now, peer, self.view.closest(place_of(target), FIND_RECORDS_MOST, fit), target)
 
-    def _give(self, now: Instant, peer: PeerId, wanted: tuple[PeerId, ...]) -> None:
+    def _send_wanted(self, now: Instant, peer: PeerId, wanted: tuple[PeerId, ...]) -> None:
         if wanted == (self.me,):
             self._send_own(now, peer)
             return
@@ -451,32 +451,32 @@ class Gossip:
             elif version.gone and not self.orchestrates:
                 known = self.view.get(version.peer)
                 if known is not None and known.record.age_order <= (version.boot, version.sequence):
-                    self.view.bury(now, known)
+                    self.view.mark_dead(now, known)
                 self._probing.suspicions.pop(version.peer, None)
-        if self._comparison is not None:
-            self._comparison.compare(now, peer, message)
+        if self._anti_entropy is not None:
+            self._anti_entropy.compare(now, peer, message)
 
     # --- orchestrators --------------------------------------------------------------------------------------
 
-    def _look_at_community(self, now: Instant) -> None:
+    def _apply_community_changes(self, now: Instant) -> None:
         """Apply changes of the community: the charter may name other orchestrators, and peers may have been excluded."""
         community = self._community
         if community.changes == self._changes:
             return
         self._changes, self._keys = community.changes, community.orchestrators
-        self._orchestrators = {p: k for p, k in self._orchestrators.items() if self._governs(k)}
+        self._orchestrators = {p: k for p, k in self._orchestrators.items() if self._is_chartered(k)}
         for peer in sorted(community.blocked & self._contacts.keys()):
             self._contacts.close(peer, "it was excluded from the community")
         for known in list(self.view):
             if known.record.peer in community.blocked:
-                self.view.bury(now, known)
-            elif self._governs(known):
+                self.view.mark_dead(now, known)
+            elif self._is_chartered(known):
                 self._orchestrators[known.record.peer] = known
         for peer, contact in list(self._contacts.orchestrators.items()):
-            if contact.known is not None and not self._governs(contact.known):
+            if contact.known is not None and not self._is_chartered(contact.known):
                 self._contacts.close(peer, "the charter does not name it any more")
 
-    def _governs(self, known: Known) -> bool:
+    def _is_chartered(self, known: ViewEntry) -> bool:
         record = known.record
         named = record.role == ORCHESTRATOR and known.signed.key.hex() in self._keys
         return named and record.peer not in self._community.blocked
@@ -491,7 +491,7 @@ class Gossip:
         if not contacts:
             return
         if (new or self._rounds % NEW_ROUNDS == 0) and (self._misses_orchestrators() or not contacts.orchestrators):
-            contacts.send(self._draws.sample(list(contacts), 1)[0], m.FindPeers(target=""))
+            contacts.send(self._rng.sample(list(contacts), 1)[0], m.FindPeers(target=""))
             if not new:
                 # They may have moved while this peer was away.
                 for key in sorted(self._keys):
@@ -504,7 +504,7 @@ class Gossip:
             distance = NEW_ROUNDS - self._rounds if new else self._rounds // REFRESH_ROUNDS % NEW_ROUNDS
             target = f"{place_of(self.me) ^ 1 << (PLACE_BITS - 1 - distance):0{PLACE_BITS // 4}x}"
             asked = list(contacts.orchestrators) if new and distance < HELPERS else contacts.pnodes()
-            contacts.send(self._draws.sample(asked or list(contacts), 1)[0], m.FindPeers(target=target))
+            contacts.send(self._rng.sample(asked or list(contacts), 1)[0], m.FindPeers(target=target))
 
     def _search(self, now: Instant) -> None:
         for peer, lookup in list(self._lookups.items()):
@@ -532,30 +532,30 @@ class Gossip:
         self._renew(now)
         for peer, contact in self._contacts.items():
             if contact.orchestrates or not self.orchestrates:
-                self._tell(now, peer, contact)
+                self._send_record(now, peer, contact)
 
-    def _tell(self, now: Instant, peer: PeerId, contact: Contact) -> None:
+    def _send_record(self, now: Instant, peer: PeerId, contact: Contact) -> None:
         """Send our record. An orchestrator has to confirm it."""
         if contact.orchestrates:
             contact.to_confirm = self._record.sequence
-            contact.told = contact.tell_in = 0
+            contact.resends = contact.resend_in = 0
         self._send_own(now, peer)
 
     def _send_own(self, now: Instant, peer: PeerId, *, pass_on: bool = False) -> None:
         own = m.AgedRecord(record=self._signed, age_s=int(now - self._signed_at) + 1)
         self._contacts.send(peer, m.PeerRecords(records=(own,), pass_on=pass_on))
 
-    def _tell_again(self, now: Instant) -> None:
+    def _resend_record(self, now: Instant) -> None:
         for peer, contact in self._contacts.orchestrators.items():
             if contact.to_confirm:
-                contact.tell_in -= 1
-                if contact.tell_in < 0:
-                    contact.told += 1
-                    contact.tell_in = 2 ** min(contact.told, 5) // 4
+                contact.resend_in -= 1
+                if contact.resend_in < 0:
+                    contact.resends += 1
+                    contact.resend_in = 2 ** min(contact.resends, 5) // 4
                     self._send_own(now, peer)
         isolated = not self._contacts.orchestrators and not self.orchestrates
         if isolated and self._contacts and self._rounds % HELPERS == 0:
-            self._send_own(now, self._draws.sample(list(self._contacts), 1)[0], pass_on=True)
+            self._send_own(now, self._rng.sample(list(self._contacts), 1)[0], pass_on=True)
 
     def _own_version(self, now: Instant, peer: PeerId, contact: Contact, version: m.PeerVersion) -> None:
         """Handle an orchestrator's version of our own record: a confirmation, a death to refute, or another process with our key."""
@@ -563,7 +563,7 @@ class Gossip:
         if version.gone and version.boot == here.boot:
             if version.sequence >= self._record.sequence:
                 self._renew(now, above=version.sequence)
-            self._tell(now, peer, contact)
+            self._send_record(now, peer, contact)
         elif version.boot == here.boot and here.nonce.startswith(version.nonce):
             if version.sequence >= contact.to_confirm:
                 contact.to_confirm = 0
@@ -591,8 +591,8 @@ class Gossip:
         self.view.sweep(now, lambda peer: peer in self._contacts)
         self._contacts.sweep(now)
         self._probing.sweep()
-        if self._comparison is not None:
-            self._comparison.refresh(now)
+        if self._anti_entropy is not None:
+            self._anti_entropy.refresh(now)
         else:
             self._close_surplus(now)
 
@@ -613,5 +613,5 @@ class Gossip:
             self._out.append(Persist(key=REMEMBERED, data=remembered_bytes(candidates)))
 
 
-def _candidate(known: Known) -> Candidate:
+def _candidate(known: ViewEntry) -> Candidate:
     return Candidate(peer=known.record.peer, role=known.record.role, addresses=known.record.addresses)

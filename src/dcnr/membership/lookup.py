@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dcnr.ids import PeerId
-from dcnr.membership.view import Known, place_of
+from dcnr.membership.view import ViewEntry, place_of
 
 CLOSEST = 8
 """A lookup ends when this many of the closest reachable peers have answered."""
@@ -18,30 +18,30 @@ PATIENCE_ROUNDS = 4
 class Lookup:
     """One iterative lookup of the peer ``target``, which starts from the peers in ``known``."""
 
-    def __init__(self, target: PeerId, known: Iterable[Known]) -> None:
+    def __init__(self, target: PeerId, known: Iterable[ViewEntry]) -> None:
         self.target = target
-        self.found: Known | None = None
+        self.found: ViewEntry | None = None
         self._place = place_of(target)
-        self._peers: dict[PeerId, Known] = {}
+        self._peers: dict[PeerId, ViewEntry] = {}
         self._asked: dict[PeerId, int] = {}
         """The round in which each peer was first queried."""
         self._answered: set[PeerId] = set()
         self._out_of_reach: set[PeerId] = set()
         self._add(known)
 
-    def answered(self, peer: PeerId, known: Iterable[Known]) -> None:
+    def answered(self, peer: PeerId, known: Iterable[ViewEntry]) -> None:
         """Add the peers that ``peer`` has returned for the query."""
         if peer in self._asked:
             self._answered.add(peer)
             self._add(known)
 
-    def _add(self, known: Iterable[Known]) -> None:
+    def _add(self, known: Iterable[ViewEntry]) -> None:
         for one in known:
             self._peers.setdefault(one.record.peer, one)
             if one.record.peer == self.target:
                 self.found = one
 
-    def to_ask(self, round_number: int) -> list[Known]:
+    def to_ask(self, round_number: int) -> list[ViewEntry]:
         """Returns the peers to query in this round; none = the lookup is over."""
         for peer, since in self._asked.items():
             if round_number - since >= PATIENCE_ROUNDS and peer not in self._answered:

@@ -54,8 +54,8 @@ def readable(name: str) -> str:
 def name_of(info: NodeInfo) -> str:
     """Returns the display name of a PNode."""
     community = info.untrusted or info.operator != ""
-    said = info.capabilities.name or ("" if community else info.capabilities.hostname)
-    return readable(said) or invented(info.descriptor.peer)
+    chosen = info.capabilities.name or ("" if community else info.capabilities.hostname)
+    return readable(chosen) or invented(info.descriptor.peer)
 
 
 class Names:
@@ -67,14 +67,14 @@ class Names:
         self._sorted = sorted(self._names)
         self._ids = ids
 
-    def _beginning(self, peer: str) -> list[PeerId]:
+    def _with_prefix(self, peer: str) -> list[PeerId]:
         """Returns up to two known ids with the prefix ``peer``."""
         at = bisect_left(self._sorted, peer)
         return [known for known in self._sorted[at : at + 2] if known.startswith(peer)]
 
     def of(self, peer: str) -> str:
         """Returns the display name for an id or id prefix; ``peer`` itself unless exactly one PNode matches."""
-        found = self._beginning(peer)
+        found = self._with_prefix(peer)
         if len(found) != 1:
             return peer
         name = self._names[found[0]]
@@ -87,4 +87,4 @@ class Names:
     def unknown_in(self, text: str) -> set[str]:
         """Returns the words of a text that look like ids, but match no known PNode."""
         ids = {one for one in _IN_TEXT.findall(text) if one[0] != "`"}
-        return {one for one in ids if not self._beginning(one)}
+        return {one for one in ids if not self._with_prefix(one)}

@@ -16,9 +16,9 @@ from dcnr.machine import Instant
 from dcnr.membership.community import ORCHESTRATOR
 from dcnr.membership.contacts import Contacts
 from dcnr.membership.discovery import Candidate
-from dcnr.membership.rng import Draws
+from dcnr.membership.rng import SeededRandom
 from dcnr.membership.suspicion import Health, Suspicion, Suspicions
-from dcnr.membership.view import Known, View, place_of
+from dcnr.membership.view import View, ViewEntry, place_of
 from dcnr.protocol import messages as m
 
 PATIENCE = 3
@@ -42,9 +42,9 @@ class Probing:
         orchestrates: bool,
         view: View,
         contacts: Contacts,
-        is_confirmed: Callable[[Known], bool],
+        is_confirmed: Callable[[ViewEntry], bool],
         limits: Limits,
-        draws: Draws,
+        rng: SeededRandom,
     ) -> None:
         self.suspicions = Suspicions()
         self.claims = Suspicions()
@@ -55,12 +55,12 @@ class Probing:
         self._contacts = contacts
         self._is_confirmed = is_confirmed
         self._limits = limits
-        self._draws = draws
+        self._rng = rng
         self._probed: dict[PeerId, Instant] = {}
         """Probes without an answer yet."""
         self._rotation: list[PeerId] = []
         """The peers that are probed next, from the end of the list."""
-        self._asked_for: dict[PeerId, tuple[tuple[int, int], dict[PeerId, None]]] = {}
+        self._indirect_probes: dict[PeerId, tuple[tuple[int, int], dict[PeerId, None]]] = {}
         """Peers that others want this one to reach: the doubted record, and who has asked."""
         self._pause_rounds = 0
 
@@ -73,11 +73,11 @@ class Probing:
     def linked(self, peer: PeerId) -> None:
         """Clear the suspicion of a peer that has just been linked, and probe it if others have asked for that."""
         self.suspicions.pop(peer, None)
-        if peer in self._asked_for:
-            (boot, sequence), _ = self._asked_for[peer]
+        if peer in self._indirect_probes:
+            (boot, sequence), _ = self._indirect_probes[peer]
             self._contacts.send(peer, m.Probe(boot=boot, sequence=sequence))
 
-    def suspect(self, now: Instant, known: Known, accuser: PeerId | None = None) -> None:
+    def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId | None = None) -> None:
         """Start or strengthen the suspicion that a peer is dead. ``accuser``: who suspects it, if not this peer itself."""
         if not self._orchestrates and known.record.role == ORCHESTRATOR:
             return  # Orchestrators look after each other.
@@ -89,7 +89,7 @@ class Probing:
         self._probed.clear()
         self.health.worse()
 
-    def learned(self, known: Known, *, proven: bool) -> list[PeerId]:
+    def learned(self, known: ViewEntry, *, proven: bool) -> list[PeerId]:
         """Process a new record, which shows that its peer is alive if ``proven``. Returns the peers that have asked for it."""
         peer, order = known.record.peer, known.record.age_order
         suspicion = self.suspicions.get(peer) or self.claims.get(peer)
@@ -98,16 +98,16 @@ class Probing:
             self.claims.pop(peer, None)
         elif suspicion is not None and order > suspicion.known.record.age_order:
             suspicion.known = known
-        if peer in self._asked_for and order > self._asked_for[peer][0]:
-            return list(self._asked_for.pop(peer)[1])
+        if peer in self._indirect_probes and order > self._indirect_probes[peer][0]:
+            return list(self._indirect_probes.pop(peer)[1])
         return []
 
-    def is_refuted(self, known: Known) -> bool:
+    def is_refuted(self, known: ViewEntry) -> bool:
         """Whether a record shows that a suspected peer is alive."""
         suspicion = self.suspicions.get(known.record.peer) or self.claims.get(known.record.peer)
         return suspicion is not None and suspicion.is_refuted(known)
 
-    def asked(self, now: Instant, peer: PeerId, probe: m.Probe) -> Known | None:
+    def asked(self, now: Instant, peer: PeerId, probe: m.Probe) -> ViewEntry | None:
         """Handle a request for an indirect probe. Returns a newer record of the suspect, if there is one."""
         place_of(probe.peer)
         contacts, doubted = self._contacts, (probe.boot, probe.sequence)
@@ -121,9 +121,9 @@ class Probing:
                 contacts.send(peer, m.PeerVersions(versions=(known.version(),)))
             elif known is not None:
                 self.suspect(now, known, peer)
-        elif len(self._asked_for) < ASKED_MOST:
+        elif len(self._indirect_probes) < ASKED_MOST:
             # The answer is passed on when it comes.
-            self._asked_for.setdefault(probe.peer, (doubted, {}))[1][peer] = None
+            self._indirect_probes.setdefault(probe.peer, (doubted, {}))[1][peer] = None
             if linked is not None:
                 contacts.send(probe.peer, m.Probe(boot=probe.boot, sequence=probe.sequence))
                 return None
@@ -137,7 +137,7 @@ class Probing:
 
     # --- rounds ---------------------------------------------------------------------------------------------
 
-    def go_round(self, now: Instant) -> None:
+    def run_round(self, now: Instant) -> None:
         """Run one probe round. The slower this process seems to be, the more rounds it skips, which gives others more time."""
         if self._pause_rounds:
             self._pause_rounds -= 1
@@ -148,7 +148,7 @@ class Probing:
         self._pause_rounds = self.health.score
 
     def sweep(self) -> None:
-        self._asked_for.clear()
+        self._indirect_probes.clear()
 
     def _count_answers(self, now: Instant) -> None:
         for peer, asked_at in list(self._probed.items()):
@@ -184,16 +184,16 @@ class Probing:
             suspicion = self.suspicions.pop(peer)
             if not suspicion.proven:
                 self.suspicions[peer] = suspicion  # It is examined again after the others.
-                self._ask(suspicion, self._draws.sample(healthy, helping))
+                self._ask(suspicion, self._rng.sample(healthy, helping))
                 continue
             known = self._view.get(peer)
             if known is not None and known.record.age_order <= suspicion.known.record.age_order:
-                self._view.bury(now, known)
+                self._view.mark_dead(now, known)
         for peer, claim in list(self.claims.items()):
             if claim.proven:
                 del self.claims[peer]
             else:
-                self._ask(claim, sorted(claim.accusers & contacts.keys()) + self._draws.sample(healthy, 1))
+                self._ask(claim, sorted(claim.accusers & contacts.keys()) + self._rng.sample(healthy, 1))
 
     def _ask(self, suspicion: Suspicion, helpers: list[PeerId]) -> None:
         """Probe a suspect directly and through ``helpers``. Without a helper nothing counts: an isolated peer cannot tell who is gone."""
@@ -217,7 +217,7 @@ class Probing:
         """Probe one linked peer, in turn. PNodes leave the orchestrators, which have many links, to each other."""
         contacts = self._contacts
         if not self._rotation:
-            self._rotation = self._draws.sample_all(list(contacts) if self._orchestrates else contacts.pnodes())
+            self._rotation = self._rng.sample_all(list(contacts) if self._orchestrates else contacts.pnodes())
         while self._rotation:
             peer = self._rotation.pop()
             if peer in contacts and peer not in self._probed and peer not in self.suspicions:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 
-class Allowance:
+class TokenBucket:
     """A token bucket that refills by ``per_s`` a second and holds at most ``burst``."""
 
     __slots__ = ("_at", "_burst", "_left", "_per_s")
@@ -26,21 +26,21 @@ class Allowance:
         return True
 
 
-class Allowances:
+class TokenBuckets:
     """One token bucket per caller. Only the ``most`` recently used ones are kept."""
 
     def __init__(self, per_s: float, burst: float, most: int = 10_000) -> None:
         self._per_s = per_s
         self._burst = burst
         self._most = most
-        self._known: OrderedDict[str, Allowance] = OrderedDict()
+        self._known: OrderedDict[str, TokenBucket] = OrderedDict()
 
     def take(self, who: str, now: float) -> bool:
-        found = self._known.get(who)
-        if found is None:
-            found = self._known[who] = Allowance(self._per_s, self._burst, now)
+        bucket = self._known.get(who)
+        if bucket is None:
+            bucket = self._known[who] = TokenBucket(self._per_s, self._burst, now)
             if len(self._known) > self._most:
                 self._known.popitem(last=False)
         else:
             self._known.move_to_end(who)
-        return found.take(now)
+        return bucket.take(now)

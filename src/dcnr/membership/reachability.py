@@ -85,17 +85,17 @@ def networks_of(addresses: Iterable[str]) -> set[str]:
 
 def in_words(addresses: Iterable[str]) -> str:
     """Format a peer's addresses for people: where an orchestrator reaches it, and its relays."""
-    found = []
+    parts = []
     for address in addresses:
         relayed, near = parse_relayed(address), parse_near(address)
         if relayed is not None:
             relay = relayed[0]
-            found.append(f"through relay {relay if ':' in relay else relay[:12]}")
+            parts.append(f"through relay {relay if ':' in relay else relay[:12]}")
         elif near is None:
-            found.append(address)
+            parts.append(address)
         elif not is_ip(near[0]):  # The network of an orchestrator, and not one behind another router.
-            found.append(near[1])
-    return ", ".join(dict.fromkeys(found)) or "none"
+            parts.append(near[1])
+    return ", ".join(dict.fromkeys(parts)) or "none"
 
 
 def is_ip(text: str) -> bool:
@@ -114,7 +114,7 @@ def join_address(host: str, port: int) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class DialBackResult:
     """The result of asking one peer to dial back."""
 
     by: str
@@ -141,7 +141,7 @@ class PortMapping:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Findings:
+class ReachabilityFacts:
     """Everything that decides how a peer can be reached."""
 
     peer: PeerId
@@ -152,7 +152,7 @@ class Findings:
     only_confirmed: bool
     """Whether configured addresses are otherwise withheld, as in a community, whose members could be directed to third parties. Without a
     community they come last, because peers of the first release know no other addresses."""
-    answers: tuple[Answer, ...] = ()
+    answers: tuple[DialBackResult, ...] = ()
     not_asked: str = ""
     """Why nobody could be asked to dial back."""
     mapping: PortMapping | None = None
@@ -170,7 +170,7 @@ class Findings:
         return tuple(dict.fromkeys(address for _, address in self._reached))
 
     @property
-    def _reached(self) -> list[tuple[Answer, str]]:
+    def _reached(self) -> list[tuple[DialBackResult, str]]:
         return [(a, join_address(a.seen, port)) for a in self.answers for port, reason in a.ports.items() if not reason]
 
     @property
@@ -189,7 +189,7 @@ class Findings:
         return bool(self.answers) and not self.everywhere if self.only_confirmed else self.refused
 
     @property
-    def behind_router(self) -> tuple[Answer, ...]:
+    def behind_router(self) -> tuple[DialBackResult, ...]:
         """The dial-back results that show NAT: the peer saw another address than this machine has."""
         return tuple(answer for answer in self.answers if answer.seen not in ("", answer.near))
 
@@ -238,7 +238,7 @@ UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class ReachabilityVerdict:
     """A peer's reachability in words. ``state``: :data:`REACHABLE`, ``reachable ...`` with the route, :data:`UNREACHABLE` or
     :data:`UNKNOWN`."""
 
@@ -248,28 +248,30 @@ class Verdict:
     """What the volunteer can do for a better result."""
 
 
-def judge(found: Findings) -> Verdict:
+def judge(facts: ReachabilityFacts) -> ReachabilityVerdict:
     """Describe how others reach this peer, and what prevents a better route."""
-    if found.everywhere:
-        return Verdict(state=REACHABLE, reason=f"others have connected to {' and '.join(found.everywhere)}")
-    if not found.needs_relay:
-        return Verdict(state=UNKNOWN, reason=found.not_asked or "nobody else was asked to connect to it yet")
-    relays = f"through relay{'s' * (len(found.relays) > 1)} {' and '.join(found.relays)}"
-    lost = "; ".join(f"relay {relay}: {why}" for relay, why in found.lost.items()) or "no relay is known"
-    if found.refused:
-        reason, advice = _obstacle(found)
-        if found.relays:
-            return Verdict(state=f"reachable {relays}", reason=reason, advice=advice)
-        return Verdict(state=UNREACHABLE, reason=f"{reason}; {lost}", advice=advice)
+    if facts.everywhere:
+        return ReachabilityVerdict(state=REACHABLE, reason=f"others have connected to {' and '.join(facts.everywhere)}")
+    if not facts.needs_relay:
+        return ReachabilityVerdict(
+            state=UNKNOWN, reason=facts.not_asked or "nobody else was asked to connect to it yet"
+        )
+    relays = f"through relay{'s' * (len(facts.relays) > 1)} {' and '.join(facts.relays)}"
+    lost = "; ".join(f"relay {relay}: {why}" for relay, why in facts.lost.items()) or "no relay is known"
+    if facts.refused:
+        reason, advice = _obstacle(facts)
+        if facts.relays:
+            return ReachabilityVerdict(state=f"reachable {relays}", reason=reason, advice=advice)
+        return ReachabilityVerdict(state=UNREACHABLE, reason=f"{reason}; {lost}", advice=advice)
     reason = "an orchestrator is in the same local network, so nobody has tried a direct connection from elsewhere"
-    if found.relays:
-        return Verdict(state=f"reachable in its local network, and {relays} from elsewhere", reason=reason)
-    return Verdict(state="reachable in its local network", reason=f"{reason}; {lost}")
+    if facts.relays:
+        return ReachabilityVerdict(state=f"reachable in its local network, and {relays} from elsewhere", reason=reason)
+    return ReachabilityVerdict(state="reachable in its local network", reason=f"{reason}; {lost}")
 
 
-def _obstacle(found: Findings) -> tuple[str, str]:
+def _obstacle(facts: ReachabilityFacts) -> tuple[str, str]:
     """Why there is no direct connection, and what would help."""
-    answer = next(a for a in found.answers if a.ports)
+    answer = next(a for a in facts.answers if a.ports)
     port, why = next(iter(answer.ports.items()))
     if answer.seen == answer.near:
         reason = f"{join_address(answer.seen, port)} is an address of this machine, but {answer.by} cannot connect to it: {why}"
@@ -278,11 +280,11 @@ def _obstacle(found: Findings) -> tuple[str, str]:
             f"allow incoming TCP connections to port {port} in the firewalls of this machine and of its router",
         )
     reason = f"this machine is behind a router, which others see as {answer.seen} and which passes no connections to port {port}: {why}"
-    advice = f"direct connections are faster: forward TCP port {found.port} to {answer.near} in the router"
-    if found.mapping is None or not found.mapping.port:
+    advice = f"direct connections are faster: forward TCP port {facts.port} to {answer.near} in the router"
+    if facts.mapping is None or not facts.mapping.port:
         advice += ", or allow UPnP there"
-    if found.mapping is not None:
-        reason += f". The router was asked to pass them: {found.mapping.reason or 'it agreed, but does not do it'}"
+    if facts.mapping is not None:
+        reason += f". The router was asked to pass them: {facts.mapping.reason or 'it agreed, but does not do it'}"
     return reason, advice
 
 

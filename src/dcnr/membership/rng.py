@@ -9,7 +9,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-class Draws:
+class SeededRandom:
     """A counter-based random number generator: the same seed gives the same numbers."""
 
     def __init__(self, seed: int) -> None:

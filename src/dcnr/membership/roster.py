@@ -256,17 +256,17 @@ class Roster(dict[PeerId, Node]):
     def upload_speed(self, peer: PeerId) -> UploadSpeed:
         """Estimate a PNode's uplink speed, within its volunteer's limit. It changes rarely. While all PNodes are on one machine, no
         measurement counts."""
-        node, found = self[peer], UploadSpeed()
+        node, speed = self[peer], UploadSpeed()
         if self._usual_bytes_per_s and self._leaves_machine(node, PeerId("")):
             if node.saturated:
-                found = UploadSpeed(bytes_per_s=node.sent_bytes_per_s, source="measured")
+                speed = UploadSpeed(bytes_per_s=node.sent_bytes_per_s, source="measured")
             elif not node.sent_bytes_per_s and not 0 < node.latency_s < self._limits.near_round_trip_s:
                 # Otherwise a session on slow uplinks would try every PNode that has not been measured.
-                found = UploadSpeed(bytes_per_s=self._usual_bytes_per_s, source="assumed")
+                speed = UploadSpeed(bytes_per_s=self._usual_bytes_per_s, source="assumed")
         limit = node.capabilities.upload_limit_bytes_per_s
-        if 1 <= limit < (found.bytes_per_s or math.inf):
+        if 1 <= limit < (speed.bytes_per_s or math.inf):
             return UploadSpeed(bytes_per_s=limit, source="limited")
-        return found
+        return speed
 
     def upload_s(self, peer: PeerId, size_bytes: int) -> float:
         """Estimate the time of an upload, at the PNode's :meth:`upload_speed` or else at the peak speed of its links; 0 = unknown."""

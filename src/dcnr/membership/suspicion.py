@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.membership.view import Known, network_of
+from dcnr.membership.view import ViewEntry, network_of
 
 ASKED_LEAST, ASKED_MOST = 2, 6
 """Rounds of indirect probes before a verdict: with enough independent accusers, and without any."""
@@ -44,13 +44,13 @@ class Health:
 
 @dataclass(slots=True, kw_only=True)
 class Suspicion:
-    known: Known
+    known: ViewEntry
     """The suspected peer, with the record that no longer proves that it is alive."""
     since: Instant
     accusers: set[PeerId] = field(default_factory=set)
     asked: int = 0
 
-    def is_refuted(self, known: Known) -> bool:
+    def is_refuted(self, known: ViewEntry) -> bool:
         """Whether a record shows that the peer is alive. Older ones, which were late, do not."""
         newer = known.record.age_order > self.known.record.age_order
         return newer and known.born >= self.since - AGE_ERROR_S
@@ -65,19 +65,19 @@ class Suspicion:
 class Suspicions(dict[PeerId, Suspicion]):
     """The open suspicions by peer, in the order in which they are examined."""
 
-    def suspect(self, now: Instant, known: Known, accuser: PeerId) -> bool:
+    def suspect(self, now: Instant, known: ViewEntry, accuser: PeerId) -> bool:
         """Count an accuser; '' = this peer itself. Returns whether the suspicion is new."""
-        found = self.get(known.record.peer)
-        if found is None:
+        suspicion = self.get(known.record.peer)
+        if suspicion is None:
             if accuser and sum(accuser in suspicion.accusers for suspicion in self.values()) >= OPEN_MOST:
                 return False
-            found = self[known.record.peer] = Suspicion(known=known, since=now)
-            found.accusers.add(accuser)
+            suspicion = self[known.record.peer] = Suspicion(known=known, since=now)
+            suspicion.accusers.add(accuser)
             return True
-        found.accusers.add(accuser)
+        suspicion.accusers.add(accuser)
         return False
 
-    def claim(self, now: Instant, known: Known, source: PeerId) -> None:
+    def claim(self, now: Instant, known: ViewEntry, source: PeerId) -> None:
         """Examine a peer that was unknown or dead, and of which others bring a record."""
         if known.record.peer in self or len(self) >= CLAIMS_MOST:
             return

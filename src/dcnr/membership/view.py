@@ -60,7 +60,7 @@ def network_of(addresses: tuple[str, ...]) -> str:
 
 
 @dataclass(slots=True, kw_only=True)
-class Known:
+class ViewEntry:
     """An entry of the view: a peer with its newest signed record."""
 
     signed: m.Signed
@@ -97,7 +97,7 @@ class Known:
         )
 
 
-class News(Enum):
+class RecordChange(Enum):
     """How a received record changes the view."""
 
     NOTHING = "nothing"
@@ -119,20 +119,20 @@ class View:
         self._community = community
         self._most = most
         self._limits = limits
-        self._peers: dict[PeerId, Known] = {}
+        self._peers: dict[PeerId, ViewEntry] = {}
         """The entries by peer id, in the order of their last changes."""
         self._places: list[tuple[int, PeerId]] = []
 
     def __len__(self) -> int:
         return len(self._peers)
 
-    def __iter__(self) -> Iterator[Known]:
+    def __iter__(self) -> Iterator[ViewEntry]:
         return iter(self._peers.values())
 
-    def get(self, peer: PeerId) -> Known | None:
+    def get(self, peer: PeerId) -> ViewEntry | None:
         return self._peers.get(peer)
 
-    def read(self, now: Instant, aged: m.AgedRecord) -> Known:
+    def read(self, now: Instant, aged: m.AgedRecord) -> ViewEntry:
         """Check a record that has arrived. Raises :class:`ProtocolError`."""
         record = self._community.record(aged.record)
         limits = self._limits
@@ -142,62 +142,62 @@ class View:
             raise ProtocolError(f"peer {record.peer} has too many or too long addresses")
         if aged.age_s < 0:
             raise ProtocolError(f"the record of peer {record.peer} is from the future: {aged.age_s} s old")
-        return Known(signed=aged.record, record=record, place=place_of(record.peer), born=Instant(now - aged.age_s))
+        return ViewEntry(signed=aged.record, record=record, place=place_of(record.peer), born=Instant(now - aged.age_s))
 
-    def put(self, known: Known, *, direct: bool) -> News:
+    def put(self, known: ViewEntry, *, direct: bool) -> RecordChange:
         """Keep a record if it is newer than that of the same peer, and there is room. ``direct``: its peer has sent it."""
         record = known.record
         old = self._peers.get(record.peer)
         if old is None:
             if len(self._peers) >= self._most and not self._make_room(known):
-                return News.NOTHING
+                return RecordChange.NOTHING
             self._peers[record.peer] = known
             insort(self._places, (known.place, record.peer))
             self.touch(known)
-            return News.CHANGED
+            return RecordChange.CHANGED
         if old.signed.key != known.signed.key:
-            return News.NOTHING  # An id of the first release is bound to the first key with which it is seen.
+            return RecordChange.NOTHING  # An id of the first release is bound to the first key with which it is seen.
         here, there = old.record.incarnation, record.incarnation
         if here.boot == there.boot and here.nonce != there.nonce and not old.gone:
-            return News.RIVAL
+            return RecordChange.RIVAL
         confirmed = known.confirmed or (old.confirmed and old.record.addresses == record.addresses)
         if record.age_order <= old.record.age_order:
             if record == old.record:
                 old.born, old.confirmed = min(old.born, known.born), confirmed
-            return News.NOTHING
+            return RecordChange.NOTHING
         back = old.gone_at is not None and (direct or known.born > old.gone_at)
         changed = back or here != there or old.record.addresses != record.addresses
         old.signed, old.record, old.born, old.confirmed = known.signed, record, known.born, confirmed
         if back:
             old.gone_at = None
         if not changed:
-            return News.RENEWED
+            return RecordChange.RENEWED
         self.touch(old)
-        return News.CHANGED
+        return RecordChange.CHANGED
 
-    def touch(self, known: Known) -> None:
+    def touch(self, known: ViewEntry) -> None:
         """Count a change, about which other orchestrators have to learn."""
         self.changes += 1
         known.change = self.changes
         peer = known.record.peer
         self._peers[peer] = self._peers.pop(peer)
 
-    def bury(self, now: Instant, known: Known) -> None:
+    def mark_dead(self, now: Instant, known: ViewEntry) -> None:
         """Mark a peer as dead."""
         if known.gone_at is None:
             known.gone_at = now
             self.touch(known)
 
-    def changed_after(self, number: int, most: int) -> list[Known]:
+    def changed_after(self, number: int, most: int) -> list[ViewEntry]:
         """The peers that have changed since the change of that number, the oldest change first, at most so many."""
-        found: list[Known] = []
+        found: list[ViewEntry] = []
         for known in reversed(self._peers.values()):
             if known.change <= number:
                 break
             found.append(known)
         return found[::-1][:most]
 
-    def closest(self, target: int, count: int, fit: Callable[[Known], bool]) -> list[Known]:
+    def closest(self, target: int, count: int, fit: Callable[[ViewEntry], bool]) -> list[ViewEntry]:
         """Returns the ``count`` peers that pass ``fit`` and are closest to ``target`` by XOR distance, the closest first."""
         places = self._places
         # Ids that begin with the same bits are next to each other, and closer than all others.
@@ -223,7 +223,7 @@ class View:
         known = self._peers.pop(peer)
         del self._places[bisect_left(self._places, (known.place, peer))]
 
-    def _make_room(self, new: Known) -> bool:
+    def _make_room(self, new: ViewEntry) -> bool:
         """Evict a peer that is dead, in a crowded subnet, or at a distance at which many are known. Returns False if that is ``new``."""
         peers = [*self._peers.values(), new]
         distances = [(known.place ^ self._me).bit_length() for known in peers]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Dial, Effect, Emit, Instant, LinkDown, LinkUp
-from dcnr.membership.rng import Draws
+from dcnr.membership.rng import SeededRandom
 from dcnr.protocol import messages as m
 
 
@@ -37,7 +37,7 @@ class LinkManager:
 
     def __init__(self, *, bootstrap: tuple[str, ...], limits: Limits, seed: int, out: list[Effect]) -> None:
         self._limits = limits
-        self._draws = Draws(seed)
+        self._draws = SeededRandom(seed)
         self._out = out
         self._bootstrap: dict[str, PeerId | None] = dict.fromkeys(bootstrap)
         self._bootstrap_links = {a: self._link((a,), Instant(0.0)) for a in bootstrap}

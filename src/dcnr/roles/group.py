@@ -37,7 +37,7 @@ async def lead(
     """Accept group machines at an address, and tell the volunteer how they join. Raises :class:`~dcnr.errors.AddressInUse`."""
     from dcnr.model.memory import mb
     from dcnr.runtime.keys import open_secret
-    from dcnr.transport.grpc.group import Leader, Secret
+    from dcnr.transport.grpc.group import GroupCredentials, Leader
 
     def on_change(members: tuple[Member, ...]) -> None:
         lent = sum(member.memory_bytes for member in members)
@@ -46,7 +46,7 @@ async def lead(
         changed(members)
 
     secret = open_secret(home / SECRET)
-    leader = Leader(Secret(secret), own, on_change)
+    leader = Leader(GroupCredentials(secret), own, on_change)
     port, host = await leader.listen(address), address.rpartition(":")[0]
     host = socket.gethostname() if host in ("0.0.0.0", "[::]") else host
     tell(f"other machines of this local network join its group with:  dcnr join --group {secret}@{host}:{port}")
@@ -56,9 +56,9 @@ async def lead(
 def connect(home: Path, address: str) -> MemberCalls:
     """Connects the worker process of the leader with this home to the group machine at ``address``."""
     from dcnr.runtime.keys import open_secret
-    from dcnr.transport.grpc.group import PartClient, Secret
+    from dcnr.transport.grpc.group import GroupCredentials, GroupMachineClient
 
-    return PartClient(Secret(open_secret(home / SECRET)), address)
+    return GroupMachineClient(GroupCredentials(open_secret(home / SECRET)), address)
 
 
 def run_member(
@@ -89,9 +89,9 @@ def run_member(
         from dcnr.compute.data_parallel.remote_partition import PartitionServer
         from dcnr.model.memory import mb
         from dcnr.runtime.watchdog import Backoff, WatchedExecutor
-        from dcnr.transport.grpc.group import Secret, lend
+        from dcnr.transport.grpc.group import GroupCredentials, lend
 
-        shown, part, waits = Secret(secret), PartitionServer(tell), False
+        shown, part, waits = GroupCredentials(secret), PartitionServer(tell), False
 
         def method_of(parcel: Parcel) -> str:
             if (method := str(json.loads(parcel[0])[1])) == "open":

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.config import LIMITS
 from dcnr.errors import AlreadyExists, DCNRError, NotAdmitted, NotFound, ProtocolError, Unavailable, UsageError
-from dcnr.membership.community import COMMUNITY, Admission, Community, Remembered, recall
+from dcnr.membership.community import COMMUNITY, Admission, Community, SavedCommunity, recall
 from dcnr.membership.community import remembered as remembered_bytes
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
@@ -180,7 +180,7 @@ def _private_charter(folder: HomeFolder, founder: Path) -> bytes:
 # --- PNodes --------------------------------------------------------------------------------------------------
 
 
-def remembered(folder: HomeFolder) -> Remembered | None:
+def remembered(folder: HomeFolder) -> SavedCommunity | None:
     """The community that this home has joined. Raises :class:`ProtocolError` if the file is damaged."""
     data = folder.load(COMMUNITY)
     return None if data is None else recall(data)

@@ -28,7 +28,7 @@ from dcnr.ids import PeerId
 from dcnr.inference.processes import PROGRAM, ServingProcesses
 from dcnr.machine import AddressesChanged, Computed, GroupChanged, Member, Pause
 from dcnr.membership.identity import sign
-from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, Verdict, whom_to_ask
+from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.pnode.audit.misbehaving import announced
 from dcnr.pnode.audit.misbehavior_names import WITHHELD
 from dcnr.pnode.continuation import CONTINUATION
@@ -65,7 +65,7 @@ from dcnr.store.nearby import NearbyTransfer
 from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.data_client import DataClient
-from dcnr.transport.grpc.link import Pace
+from dcnr.transport.grpc.link import BandwidthLimits
 from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.grpc.reach import Reach
 from dcnr.transport.grpc.relay import Relay
@@ -88,7 +88,7 @@ class PNodeProcess:
         self.options, self.folder = options, folder
         self.table = CountedTable(TorchBackend())
         self.driver = Driver(self.table, LIMITS)
-        self.pace = Pace(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
+        self.pace = BandwidthLimits(up=Pacer(options.up_bytes_per_s), down=Pacer(options.down_bytes_per_s))
         # A limit for all traffic includes the states.
         self.pacer = Pacer(options.upload_bytes_per_s) if options.up_bytes_per_s == math.inf else self.pace.up
         kind = WithholdingSnapshotStore if WITHHELD in options.misbehave else SnapshotStore
@@ -283,7 +283,7 @@ class PNodeProcess:
         for addresses in list(self.orchestrators.values()):
             await self._send_registration(addresses[0])
 
-    def _on_reachability(self, verdict: Verdict) -> None:
+    def _on_reachability(self, verdict: ReachabilityVerdict) -> None:
         """Saves how other PNodes reach this one for `dcnr doctor`, and tells the volunteer of a change."""
         with suppress(OSError):  # The status line reports a full disk.
             self.folder.persist_own(REACHABILITY, json.dumps(asdict(verdict)).encode())

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dcnr.runtime.ports import ClientCalls, DataService, EventSink, InferenceService, ObjectService
     from dcnr.system.home import HomeFolder
     from dcnr.transport.grpc.credentials import Security
-    from dcnr.transport.grpc.link import Pace
+    from dcnr.transport.grpc.link import BandwidthLimits
     from dcnr.transport.grpc.links import LinkHub
     from dcnr.transport.grpc.relay import Relay
 
@@ -107,7 +107,7 @@ async def listen_on(
     http_proxy: str = "",
     security: Security | None = None,
     commands: str = "",
-    pace: Pace | None = None,
+    pace: BandwidthLimits | None = None,
     relay: Relay | None = None,
     answers: InferenceService | None = None,
 ) -> LinkHub:

@@ -53,7 +53,7 @@ class NearbyTransfer:
         self._store = store
         self._limits = limits
         self._writing = asyncio.Semaphore(_WRITES)
-        self._told: set[str] = set()
+        self._warned: set[str] = set()
         """Reasons for a fallback to the data service that were logged already."""
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
@@ -81,8 +81,8 @@ class NearbyTransfer:
         key = object_key(session, sha256)
         async with self._writing:
             if obstacle := await asyncio.to_thread(self._obstacle, session):
-                if obstacle not in self._told:
-                    self._told.add(obstacle)
+                if obstacle not in self._warned:
+                    self._warned.add(obstacle)
                     logger.warning("states pass through the orchestrator instead of %s, %s", self._store.root, obstacle)
                 return False
             try:

@@ -49,10 +49,10 @@ async def open_store(url: str, environment: Mapping[str, str], limits: Limits = 
     if urlsplit(url).scheme == "s3" and "://" in url:
         # A program that is being started should soon report a missing store.
         soon = replace(limits, store_give_up_s=limits.store_open_s, store_request_timeout_s=limits.store_open_s)
-        await _prove(_bucket(url, environment, soon))
+        await _initialize(_bucket(url, environment, soon))
         return _bucket(url, environment, limits)
     store = await asyncio.to_thread(FolderStore, folder_of(url))
-    await _prove(store)
+    await _initialize(store)
     return store
 
 
@@ -68,7 +68,7 @@ async def open_other(environment: Mapping[str, str], url: str, create: bool) -> 
     if not create and not await loop.run_in_executor(_OTHER_THREADS, os.path.exists, root / IDENTITY_KEY):
         raise missing
     store = await loop.run_in_executor(_OTHER_THREADS, FolderStore, root, _OTHER_THREADS)
-    await _prove(store)
+    await _initialize(store)
     return store
 
 
@@ -120,7 +120,7 @@ async def examine_store(url: str, environment: Mapping[str, str]) -> tuple[str, 
     return root.as_uri(), "a store in this folder" if exists else "this folder"
 
 
-async def _prove(store: Store) -> None:
+async def _initialize(store: Store) -> None:
     """Check that the store can be used and has the right format. A new store gets its identity."""
     if await _is_new(store):
         with suppress(AlreadyExists):

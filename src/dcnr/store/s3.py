@@ -2,7 +2,7 @@
 
 The log needs an atomic, exclusive and durable create: a PUT with ``If-None-Match: *``. After a lost response, a retry may find its own
 object. So creates are retried here, where that can be recognized, and never by obstore (``_once``). Everything else is idempotent, and
-obstore retries it (``_steady``) with jittered backoff until ``store_give_up_s`` is over.
+obstore retries it (``_retrying``) with jittered backoff until ``store_give_up_s`` is over.
 
 A stream larger than one part is a multipart upload, which obstore cannot complete conditionally. The key of such an object contains the
 hash of its bytes, and the upload is only completed if the hash is right. So a second writer can only write the same bytes again.
@@ -30,7 +30,7 @@ from dcnr.config import Limits
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
 from dcnr.ids import Sha256
 from dcnr.store.names import checked, full
-from dcnr.store.s3_errors import Failure
+from dcnr.store.s3_errors import S3Failure
 
 _T = TypeVar("_T")
 PART_BYTES = 5 << 20
@@ -53,7 +53,7 @@ class S3Store:
         self._where = f"{self.url} at {endpoint}" if endpoint else self.url
         self._bucket = bucket
         self._limits = limits
-        self._steady = self._connected(bucket, prefix, endpoint, limits.store_give_up_s)
+        self._retrying = self._connected(bucket, prefix, endpoint, limits.store_give_up_s)
         self._once = self._connected(bucket, prefix, endpoint, 0.0)
         self._calls = ThreadPoolExecutor(_CALLS, "s3-call")
         # Uploads have their own threads, because an upload waits for its stream, which may be read from this store.
@@ -85,7 +85,7 @@ class S3Store:
                 },
             )
         except BaseError as error:
-            raise self._error(Failure(error), "") from error
+            raise self._error(S3Failure(error), "") from error
 
     # --- the port ------------------------------------------------------------------------------------------
 
@@ -102,15 +102,15 @@ class S3Store:
                 await self._thread(lambda: obstore.put(self._once, key, data, mode="create", use_multipart=False))
                 return
             except AlreadyExistsError as error:
-                if not Failure(error).conflict:
-                    if unknown and await self._is(key, data):
+                if not S3Failure(error).conflict:
+                    if unknown and await self._has_bytes(key, data):
                         return
                     raise AlreadyExists(f"{key} exists in {self.url}") from error
                 # Another write of this name is in progress, and its outcome decides about this one.
-                failure = Failure(error)
+                failure = S3Failure(error)
             except (BaseError, OSError) as error:
-                failure = Failure(error)
-                if not failure.passing or loop.time() + pause_s > give_up:
+                failure = S3Failure(error)
+                if not failure.transient or loop.time() + pause_s > give_up:
                     raise self._error(failure, key) from error
                 unknown = unknown or not failure.unsent
             if loop.time() + pause_s > give_up:
@@ -118,7 +118,7 @@ class S3Store:
             await asyncio.sleep(random.uniform(0.0, pause_s))
             pause_s = min(2 * pause_s, _PAUSE_MOST_S)
 
-    async def _is(self, key: str, data: bytes) -> bool:
+    async def _has_bytes(self, key: str, data: bytes) -> bool:
         with suppress(NotFound):
             return await self.get(key) == data
         return False
@@ -131,13 +131,13 @@ class S3Store:
             async for chunk in chunks:
                 first += chunk
                 if len(first) > PART_BYTES:
-                    await self._in_parts(key, _Upload(key, bytes(first), chunks, sha256))
+                    await self._in_parts(key, _MultipartUpload(key, bytes(first), chunks, sha256))
                     return
             if hashlib.sha256(first).hexdigest() != sha256:
                 raise _refused(key, len(first))
             await self.create(key, bytes(first))
 
-    async def _in_parts(self, key: str, upload: _Upload) -> None:
+    async def _in_parts(self, key: str, upload: _MultipartUpload) -> None:
         if upload.sha256 not in key:
             raise StoreError(f"{key} must have its hash in its name: it is too large for one exclusive write")
         with suppress(NotFound):
@@ -146,7 +146,7 @@ class S3Store:
 
         def send() -> None:
             obstore.put(
-                self._steady,
+                self._retrying,
                 key,
                 upload,
                 use_multipart=True,
@@ -166,12 +166,12 @@ class S3Store:
         except (BaseError, OSError) as error:
             if upload.failure is not None:
                 raise upload.failure from None
-            raise self._error(Failure(error), key) from error
+            raise self._error(S3Failure(error), key) from error
 
     async def size(self, key: str) -> int:
         checked(key)
         try:
-            return await self._call(key, lambda: obstore.head(self._steady, key)["size"])
+            return await self._call(key, lambda: obstore.head(self._retrying, key)["size"])
         except NotFound:
             # The answer to HEAD has no body. GET shows whether the object or the bucket is missing.
             return len(await self.get(key))
@@ -184,15 +184,15 @@ class S3Store:
 
         def read() -> bytes:
             if length is not None:
-                return bytes(obstore.get_range(self._steady, key, start=start, length=length))
+                return bytes(obstore.get_range(self._retrying, key, start=start, length=length))
             return bytes(
-                obstore.get(self._steady, key, options={"range": {"offset": start}} if start else None).bytes()
+                obstore.get(self._retrying, key, options={"range": {"offset": start}} if start else None).bytes()
             )
 
         try:
             return await self._thread(read)
         except (BaseError, OSError) as error:
-            failure = Failure(error)
+            failure = S3Failure(error)
             if failure.beyond_the_end:
                 return b""
             raise self._error(failure, key) from error
@@ -213,12 +213,12 @@ class S3Store:
 
     async def put_hint(self, key: str, data: bytes) -> None:
         checked(key)
-        await self._call(key, lambda: obstore.put(self._steady, key, data, use_multipart=False))
+        await self._call(key, lambda: obstore.put(self._retrying, key, data, use_multipart=False))
 
     async def delete(self, key: str) -> None:
         checked(key)
         with suppress(NotFound):
-            await self._call(key, lambda: obstore.delete(self._steady, key))
+            await self._call(key, lambda: obstore.delete(self._retrying, key))
 
     async def list(self, prefix: str) -> list[str]:
         folder = prefix.rpartition("/")[0]
@@ -226,7 +226,7 @@ class S3Store:
             checked(folder)
 
         def names() -> Iterator[str]:
-            for several in obstore.list(self._steady, folder or None):
+            for several in obstore.list(self._retrying, folder or None):
                 yield from (one["path"] for one in several)
 
         return await self._call(prefix, lambda: sorted(name for name in names() if name.startswith(prefix)))
@@ -240,9 +240,9 @@ class S3Store:
         try:
             return await self._thread(work)
         except (BaseError, OSError) as error:
-            raise self._error(Failure(error), key) from error
+            raise self._error(S3Failure(error), key) from error
 
-    def _error(self, failure: Failure, key: str) -> StoreError:
+    def _error(self, failure: S3Failure, key: str) -> StoreError:
         if failure.no_such_object:
             return NotFound(f"{key} is not in {self.url}")
         if failure.full:
@@ -250,7 +250,7 @@ class S3Store:
         return StoreUnavailable(f"store {self._where} cannot be used: {failure.reason(self._bucket)}")
 
 
-class _Upload:
+class _MultipartUpload:
     """The chunk iterator of a multipart upload, which obstore reads in its thread. It only ends normally if the hash is right. ``rest`` is
     read on the running loop."""
 

@@ -7,7 +7,7 @@ import time
 
 _STATUS = re.compile(r"status code: (\d{3})")
 _CODE = re.compile(r"<Code>(\w+)</Code>")
-_SAID = re.compile(r'(?:message|error): "([^"]+)"')
+_MESSAGE = re.compile(r'(?:message|error): "([^"]+)"')
 _NO_KEYS = re.compile(r"performing \w+ \S+/latest/(?:api/token|meta-data)")
 """Matches the error without S3 keys in the environment: obstore then asks a cloud's instance metadata service."""
 
@@ -27,7 +27,7 @@ _REASONS = {
 }
 
 
-class Failure:
+class S3Failure:
     """The HTTP status and S3 error code that are parsed from an exception of obstore."""
 
     def __init__(self, error: Exception) -> None:
@@ -64,7 +64,7 @@ class Failure:
         return self._status == 507 or self._code in _FULL
 
     @property
-    def passing(self) -> bool:
+    def transient(self) -> bool:
         """Whether the same call may succeed a moment later."""
         if self._no_keys or self.full:
             return False
@@ -87,5 +87,5 @@ class Failure:
             return "the server closed the connection during an answer"
         if "InvalidContentType" in self._source:
             return "the server does not support TLS: should the endpoint be http:// instead of https://?"
-        said = _SAID.search(self._source)
-        return said[1] if said else self._head
+        message = _MESSAGE.search(self._source)
+        return message[1] if message else self._head

@@ -47,7 +47,7 @@ from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_lef
 from dcnr.system.home_lock import lock_home
 
 if TYPE_CHECKING:
-    from dcnr.membership.community import Remembered
+    from dcnr.membership.community import SavedCommunity
     from dcnr.runtime.keys import Certificate, PrivateKey
     from dcnr.runtime.ports import Content
 
@@ -324,7 +324,7 @@ class HomeObjects:
         return Sha256(digest.hexdigest())
 
 
-def community_of(home: Path) -> Remembered | None:
+def community_of(home: Path) -> SavedCommunity | None:
     """Returns the community that the home's PNode has joined, if any. Raises :class:`~dcnr.errors.ProtocolError` for a damaged file."""
     from dcnr.membership.community import COMMUNITY, recall
 

@@ -21,7 +21,7 @@ _ANSWER_MS = 2000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class AnnouncedCommunity:
     """A community that was announced by multicast DNS. Its name is not verified."""
 
     name: str
@@ -50,7 +50,7 @@ async def announced(
         _TYPE,
         f"{community[:12]}-{port}.{_TYPE}",
         port=port,
-        parsed_addresses=[host for host, its in hosts.items() if its == port],
+        parsed_addresses=[host for host, host_port in hosts.items() if host_port == port],
         properties={"community": community, "name": shortened},
     )
     try:
@@ -66,7 +66,7 @@ async def announced(
         await zeroconf.async_close()
 
 
-async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Found, ...]:
+async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[AnnouncedCommunity, ...]:
     """Browse the LAN for communities, each with all addresses of its orchestrators. Raises :class:`UsageError` if the library is missing."""
     try:
         from zeroconf import InterfaceChoice, ServiceStateChange
@@ -79,7 +79,7 @@ async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Found, .
         if state_change is ServiceStateChange.Added:
             names.append(name)
 
-    found: dict[str, Found] = {}
+    communities: dict[str, AnnouncedCommunity] = {}
     zeroconf = AsyncZeroconf(interfaces=list(interfaces) or InterfaceChoice.All)
     try:
         browser = AsyncServiceBrowser(zeroconf.zeroconf, _TYPE, handlers=[changed])
@@ -89,18 +89,20 @@ async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Found, .
             info = AsyncServiceInfo(_TYPE, name)
             if not await info.async_request(zeroconf.zeroconf, _ANSWER_MS) or info.port is None:
                 continue
-            said = {
+            properties = {
                 key.decode(errors="replace"): (value or b"").decode(errors="replace")
                 for key, value in info.properties.items()
             }
-            community = said.get("community", "")
+            community = properties.get("community", "")
             addresses = tuple(f"[{a}]:{info.port}" if ":" in a else f"{a}:{info.port}" for a in info.parsed_addresses())
-            known = found.get(community)
+            known = communities.get(community)
             every = (*(known.invite.addresses if known else ()), *addresses)
-            found[community] = Found(name=said.get("name", ""), invite=Invite(community=community, addresses=every))
+            communities[community] = AnnouncedCommunity(
+                name=properties.get("name", ""), invite=Invite(community=community, addresses=every)
+            )
     finally:
         await zeroconf.async_close()
-    return tuple(found.values())
+    return tuple(communities.values())
 
 
 def _split(address: str) -> tuple[str, str]:

@@ -33,7 +33,7 @@ _PROTOCOL = "TCP"
 logger = logging.getLogger(__name__)
 
 
-class _Everybody(ipaddress.IPv4Address):
+class _AnyHost(ipaddress.IPv4Address):
     """The wildcard remote host of a mapping. Routers expect an empty text (WANIPConnection, 2.2.15), and take 0.0.0.0 for an ordinary host.
     The library only takes addresses, and sends what this property returns."""
 
@@ -42,14 +42,14 @@ class _Everybody(ipaddress.IPv4Address):
         return ""
 
 
-_ANY = _Everybody(0)
+_ANY = _AnyHost(0)
 
 
 class PortMapper:
     """Keeps one port of the router mapped."""
 
     def __init__(self) -> None:
-        self._place = "", 0
+        self._internal = "", 0
         """Internal address and port to which the mapping forwards."""
         self._router: IgdDevice | None = None
         self._port = 0
@@ -57,7 +57,7 @@ class PortMapper:
 
     async def map(self, host: str, port: int) -> PortMapping:
         """Create or renew the mapping to ``port`` of ``host``, the address of this machine in the local network."""
-        self._place = host, port
+        self._internal = host, port
         try:
             from async_upnp_client.exceptions import UpnpError
         except ImportError:
@@ -96,7 +96,7 @@ class PortMapper:
     async def _renew(self) -> None:
         while self._port:
             await asyncio.sleep(_LEASE.total_seconds() / 3)
-            await self.map(*self._place)
+            await self.map(*self._internal)
 
     async def close(self) -> None:
         """Delete the mapping at the router."""

@@ -39,7 +39,7 @@ def sha256(data: bytes) -> str:
 async def pair(folder: Path) -> tuple[Store, Store]:
     """A store and its empty mirror."""
     store, mirror = [await open_store(str(folder / name), {}) for name in ("store", "mirror")]
-    await markers.claim(mirror, markers.Source(url=store.url, stores=await markers.stores_of(store)))
+    await markers.claim(mirror, markers.PrimaryStore(url=store.url, stores=await markers.stores_of(store)))
     await markers.remember(store, mirror.url)
     return store, mirror
 

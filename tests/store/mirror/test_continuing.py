@@ -21,7 +21,7 @@ from dcnr.store.mirror import markers
 from dcnr.store.mirror.checking import check
 from dcnr.store.mirror.comparing import differences
 from dcnr.store.mirror.continuing import lineage_of
-from dcnr.store.mirror.logs import Log
+from dcnr.store.mirror.logs import ReplayedLog
 from dcnr.store.mirror.starting import refuse_if_continued
 from dcnr.store.opening import open_store
 from tests.store.mirror.stores import OPEN, Session, add_dataset, add_release, copied, pair, path, sha256
@@ -61,13 +61,13 @@ async def test_two_orchestrators_continue_at_once_and_a_second_loss_is_survived_
     one, other = await asyncio.gather(*(lineage_of(mirror, peer, print) for peer in (PEER, "c" * 32)))
     assert one == other
     third = await open_store(str(tmp_path / "third"), {})
-    await markers.claim(third, markers.Source(url=mirror.url, stores=one.stores))
+    await markers.claim(third, markers.PrimaryStore(url=mirror.url, stores=one.stores))
     assert await copied(mirror, third) == []
     lineage = await lineage_of(third, PEER, print)
     second = one.renamed(session.record)
     last = lineage.renamed(second)
     assert lineage.former_ids(last) == [second.id, session.id]
-    log = Log(last.id)
+    log = ReplayedLog(last.id)
     await log.read(third)
     assert ([commit.step for commit in log.state.commits], log.state.status) == ([2, 3], "running")
     assert await check(third, None) == []

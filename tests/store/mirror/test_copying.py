@@ -121,7 +121,7 @@ async def test_deleted_sessions_datasets_and_releases_leave_the_mirror(tmp_path:
 async def test_a_mirror_that_is_away_says_why_and_catches_up(tmp_path: Path) -> None:
     store, copy = await pair(tmp_path)
     (tmp_path / "mirror").rename(tmp_path / "unplugged")
-    source = markers.Source(url=store.url, stores=await markers.stores_of(store))
+    source = markers.PrimaryStore(url=store.url, stores=await markers.stores_of(store))
     limits = replace(LIMITS, mirror_interval_s=0.02, mirror_wait_s=0.1)
     told: list[str] = []
     mirror = Mirror(
@@ -170,7 +170,7 @@ async def test_a_mirror_that_hangs_takes_no_thread_of_the_store(
 async def test_only_an_empty_place_apart_from_the_store_becomes_a_mirror(tmp_path: Path) -> None:
     store, mirror = await pair(tmp_path)
     other = await open_store(str(tmp_path / "other"), {})
-    source = markers.Source(url=other.url, stores=await markers.stores_of(other))
+    source = markers.PrimaryStore(url=other.url, stores=await markers.stores_of(other))
     with pytest.raises(UsageError, match="If that one is lost, continue it with --store"):
         await markers.claim(mirror, source)
     with pytest.raises(UsageError, match="contents of its own"):

@@ -30,7 +30,7 @@ from dcnr.machine import Close, Exit, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
-from dcnr.membership.rate_limit import Allowances
+from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
@@ -111,7 +111,7 @@ class Admissions:
         self._ledger = ledger
         self._decisions = SharedLog(effects, decision_key, self._decide, community.decisions)
         self._charters = SharedLog(effects, charter_key, self._adopt, len(community.charters.envelopes))
-        self._heard = Allowances(_NEWS_PER_S, _NEWS_BURST)
+        self._heard = TokenBuckets(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
         """The machines that are known here to have joined by each invite, in slot order."""
 

@@ -15,7 +15,7 @@ from dcnr.session import release
 from dcnr.session.log import log_prefix, manifest_key, record_key
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
-from dcnr.store.mirror.logs import Log, states
+from dcnr.store.mirror.logs import ReplayedLog, states
 from dcnr.store.mirror.objects import copy, exists, listed, read
 
 MISSING, DAMAGED, DIFFERENT = "missing", "damaged", "different from its copy"
@@ -60,7 +60,7 @@ class _Walk:
         self._sound = sound
         self._hashes = hashes
         self._seen: set[str] = set()
-        self._found: dict[str, Finding] = {}
+        self._findings: dict[str, Finding] = {}
 
     async def run(self, skip: Collection[SessionId]) -> dict[str, Finding]:
         keys = await listed(self._store)
@@ -81,10 +81,10 @@ class _Walk:
         for session, own in sorted(layout.sessions_in(keys).items()):
             if session not in skip:
                 await self._session(session, own)
-        return self._found
+        return self._findings
 
     def _note(self, key: str, problem: str, *, has_copy: bool) -> None:
-        self._found[key] = Finding(key=key, problem=problem, has_copy=has_copy)
+        self._findings[key] = Finding(key=key, problem=problem, has_copy=has_copy)
 
     async def _object(self, key: str) -> bytes | None:
         """Check an object and those that it needs. Returns the right bytes of a small one, from either store."""
@@ -125,14 +125,14 @@ class _Walk:
     async def _problem(self, store: Store, key: str) -> str:
         try:
             await store.size(key)
-            wanted = layout.hash_in(key) if self._hashes else None
-            return DAMAGED if wanted is not None and await store.sha256(key) != wanted else ""
+            expected = layout.hash_in(key) if self._hashes else None
+            return DAMAGED if expected is not None and await store.sha256(key) != expected else ""
         except NotFound:
             return MISSING
 
     async def _session(self, id: SessionId, keys: set[str]) -> None:
         last = max((key for key in keys if key.startswith(log_prefix(id))), default="")
-        log, manifests = Log(id), []
+        log, manifests = ReplayedLog(id), []
         while (key := log.next_key) <= last or await exists(self._store, key):
             if (data := await self._entry(log)) is None:
                 return  # It is unknown which checkpoints are needed.
@@ -149,7 +149,7 @@ class _Walk:
             for key in sorted(await self._states(id, manifest)):
                 await self._object(key)
 
-    async def _entry(self, log: Log) -> bytes | None:
+    async def _entry(self, log: ReplayedLog) -> bytes | None:
         """Returns the next valid entry of a session's log, from either store."""
         key = log.next_key
 
@@ -177,12 +177,12 @@ class _Walk:
 
 def _readable(key: str, data: bytes) -> bool:
     """Whether the bytes of a small object can be right."""
-    if (wanted := layout.hash_in(key)) is not None and hashlib.sha256(data).hexdigest() != wanted:
+    if (expected := layout.hash_in(key)) is not None and hashlib.sha256(data).hexdigest() != expected:
         return False
     try:
         if layout.names_others(key):
             layout.named(key, data)
-        elif wanted is None and not key.startswith(("community/members/", "community/invites/")):
+        elif expected is None and not key.startswith(("community/members/", "community/invites/")):
             json.loads(data)
     except (ProtocolError, ValueError, RecursionError):
         return False

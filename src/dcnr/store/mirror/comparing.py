@@ -11,7 +11,7 @@ from dcnr.session.lineage import Lineage
 from dcnr.session.log import record_key
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
-from dcnr.store.mirror.logs import Log
+from dcnr.store.mirror.logs import ReplayedLog
 from dcnr.store.mirror.objects import listed
 
 
@@ -44,7 +44,7 @@ async def _contents(store: Store) -> dict[str, str]:
             found[f"release {id[:12]}"] = release.Release.from_bytes(await store.get(release.description_key(id))).name
     for session in layout.sessions_in(keys):
         with suppress(DCNRError):
-            record, log = Record.from_bytes(await store.get(record_key(session))), Log(session)
+            record, log = Record.from_bytes(await store.get(record_key(session))), ReplayedLog(session)
             await log.read(store)
             first, name = [session, *lineage.former_ids(record)][-1], f" ({record.name})" if record.name else ""
             found[f"session {first[:12]}{name}"] = f"{log.state.status}, checkpoint of step {log.state.newest().step}"

@@ -22,7 +22,7 @@ from dcnr.session.record import Record
 from dcnr.session.release import shared_key
 from dcnr.store.mirror import checking, layout, markers
 from dcnr.store.mirror.copying import CHECKPOINTS_KEPT
-from dcnr.store.mirror.logs import Log, states
+from dcnr.store.mirror.logs import ReplayedLog, states
 from dcnr.store.mirror.objects import copy, exists, first, read
 
 
@@ -75,7 +75,7 @@ async def _age(store: Store) -> str:
 
 async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId) -> str:
     """Copy a session to its new id, and return a report. The old log begins the new one: it says which machines computed which steps."""
-    log, entries, manifests = Log(old.id), [], [None if old.init is None else old.init.manifest]
+    log, entries, manifests = ReplayedLog(old.id), [], [None if old.init is None else old.init.manifest]
     with suppress(ProtocolError):  # It ends before a damaged entry.
         while (data := await read(store, log.next_key)) is not None:
             manifests.append(log.take(data))
@@ -96,7 +96,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     for index, entry in enumerate((*entries[: closing.index - 1], data), 1):
         await first(store, log_key(new.id, index), entry)
     await first(store, record_key(new.id), new.to_bytes())
-    continued = Log(new.id)
+    continued = ReplayedLog(new.id)
     continued.take(data)
     step, name = continued.state.newest().step, f" ({old.name})" if old.name else ""
     where = f"with its checkpoint of step {step}" if step else "without a checkpoint"
@@ -104,7 +104,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
     return f"session {old.id[:12]}{name} is session {new.id[:12]} here, {continued.state.status}, {where}{ends}"
 
 
-async def _commits(store: Store, log: Log, new: SessionId) -> tuple[Base, ...]:
+async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base, ...]:
     """Copy the complete checkpoints to the new session, and return them: those that are not dropped, and enough of the others."""
     found: list[Base] = []
     for commit in reversed(log.valid):
@@ -129,7 +129,7 @@ async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sh
     return True
 
 
-def _closing(log: Log, commits: tuple[Base, ...], peer: PeerId) -> Entry:
+def _closing(log: ReplayedLog, commits: tuple[Base, ...], peer: PeerId) -> Entry:
     """Returns the log entry that gives a session to an earlier incarnation of this orchestrator, to be placed anew as after ``Resume``."""
     state = replace(log.state, commits=commits, keepers={}, failures=(), authority=(), since=Kind.RESUME.value)
     state = replace(state, base=state.newest())

@@ -21,7 +21,7 @@ from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.log import Base, log_prefix, manifest_key, objects_prefix, record_key
 from dcnr.session.record import Record
 from dcnr.store.mirror import layout, objects
-from dcnr.store.mirror.logs import Log, states
+from dcnr.store.mirror.logs import ReplayedLog, states
 from dcnr.store.mirror.markers import still_a_mirror
 
 CHECKPOINTS_KEPT = 2
@@ -35,11 +35,11 @@ class Damaged(Exception):
 
 
 @dataclass(slots=True)
-class _Session:
+class _SessionCopy:
     """Replication state of a session's log: as the store has it, as the mirror has it, and the entries between both."""
 
-    stored: Log
-    copied: Log
+    stored: ReplayedLog
+    copied: ReplayedLog
     waiting: deque[bytes] = field(default_factory=deque)
 
 
@@ -64,8 +64,8 @@ class Copier:
         self._limits = limits
         self._hold = hold
         self._listed: set[str] = set()
-        self._there: set[str] | None = None
-        self._sessions: dict[SessionId, _Session] = {}
+        self._mirrored: set[str] | None = None
+        self._sessions: dict[SessionId, _SessionCopy] = {}
         self._problems: list[str] = []
         self._releases = release.Releases()
         self._release_entries = 0
@@ -76,14 +76,14 @@ class Copier:
         self.copied_bytes = 0
 
     @property
-    def there(self) -> set[str]:
+    def mirrored(self) -> set[str]:
         """The keys that the mirror has."""
-        assert self._there is not None
-        return self._there
+        assert self._mirrored is not None
+        return self._mirrored
 
     def forget(self) -> None:
         """List the mirror again in the next round, because others may have changed it."""
-        self._there, self._manifests = None, {}
+        self._mirrored, self._manifests = None, {}
 
     async def listed(self) -> set[str]:
         """List the keys of the store that this copier is responsible for. Raises :class:`~dcnr.errors.StoreError`."""
@@ -97,12 +97,12 @@ class Copier:
         """Copy the listed ``keys``. Returns why the copy is not complete. Raises ``StoreError`` and ``ContinuedElsewhere``."""
         await still_a_mirror(self._mirror)
         self._listed, self._problems = keys, []
-        if self._there is None:
-            self._there = await self._list(self._mirror)
-        for key in layout.roots(keys - self.there):
+        if self._mirrored is None:
+            self._mirrored = await self._list(self._mirror)
+        for key in layout.roots(keys - self.mirrored):
             await self._try(key)
         await self._known_releases()
-        copies = layout.sessions_in(self.there)
+        copies = layout.sessions_in(self.mirrored)
         for session, own in sorted(layout.sessions_in(keys).items()):
             try:
                 await self._session(session, own, copies.get(session, set()))
@@ -127,7 +127,7 @@ class Copier:
     async def _copy(self, key: str) -> None:
         """Copy an object, after the missing earlier ones of its numbered series. Raises :class:`Damaged`."""
         series = [key]
-        while (earlier := layout.before(series[-1])) and earlier not in self.there:
+        while (earlier := layout.before(series[-1])) and earlier not in self.mirrored:
             series.append(earlier)  # A list may lack new objects.
         for each in reversed(series):
             if not self._has(each):
@@ -141,7 +141,7 @@ class Copier:
             if layout.hash_in(key) is None:
                 await still_a_mirror(self._mirror)
             self.copied_bytes += await objects.copy(self._store, key, self._mirror)
-            self.there.add(key)
+            self.mirrored.add(key)
         except NotFound:
             if not (shared := release.shared_key(key)) or not await objects.exists(self._store, shared):
                 raise Damaged(f"{key} is missing in the store") from None
@@ -151,13 +151,13 @@ class Copier:
 
     def _has(self, key: str) -> bool:
         """Whether the mirror has an object. A release's weights do not replace a state that the session has itself: it may be deleted."""
-        return key in self.there or (key not in self._listed and release.shared_key(key) in self.there)
+        return key in self.mirrored or (key not in self._listed and release.shared_key(key) in self.mirrored)
 
     async def _delete(self, keys: Collection[str]) -> None:
         for key in sorted(keys):
             await still_a_mirror(self._mirror)
             await self._mirror.delete(key)
-            self.there.discard(key)
+            self.mirrored.discard(key)
 
     # --- sessions -------------------------------------------------------------------------------------------
 
@@ -168,7 +168,7 @@ class Copier:
         if not running and (not logged or logged <= copied <= stored):
             self._sessions.pop(id, None)
             return
-        session = self._sessions.setdefault(id, _Session(Log(id), Log(id)))
+        session = self._sessions.setdefault(id, _SessionCopy(ReplayedLog(id), ReplayedLog(id)))
         session.waiting += await session.stored.read(self._store)
         if session.stored.next_key in copied:
             raise Damaged(f"{session.stored.next_key} is missing in the store")
@@ -220,39 +220,39 @@ class Copier:
 
     async def _complete(self, id: SessionId, commit: Base) -> frozenset[str] | None:
         """The objects of a commit, if the mirror has all of them."""
-        if commit.manifest is None or manifest_key(id, commit.manifest) not in self.there:
+        if commit.manifest is None or manifest_key(id, commit.manifest) not in self.mirrored:
             return None
         keys = await self._states(id, commit.manifest)
         return keys if all(map(self._has, keys)) else None
 
-    async def _entries(self, session: _Session, last: int) -> None:
+    async def _entries(self, session: _SessionCopy, last: int) -> None:
         """Copy entries up to ``last``, or up to a commit that is neither complete in the mirror nor dropped."""
         id, now = session.stored.session, session.stored.state
         needed = {} if now.status == "deleted" else {commit.manifest: commit for commit in now.commits}
         while session.copied.state.last < last:
             key, data, after = session.copied.next_key, session.waiting[0], session.copied.fork()
             manifest = after.take(data)
-            if key not in self.there:
+            if key not in self.mirrored:
                 if manifest in needed and await self._complete(id, needed[manifest]) is None:
                     return
                 if manifest is not None:  # It has the losses of its steps.
                     await self._try(manifest_key(id, manifest))
                 await still_a_mirror(self._mirror)
                 await objects.first(self._mirror, key, data)
-                self.there.add(key)
+                self.mirrored.add(key)
                 self.copied_bytes += len(data)
-            elif after.next_key not in self.there and await self._mirror.get(key) != data:
+            elif after.next_key not in self.mirrored and await self._mirror.get(key) != data:
                 raise Damaged(f"{key} is different from its copy")  # The store has lost entries, and went on.
             session.copied = after
             session.waiting.popleft()
 
-    async def _prune(self, session: _Session, initial: Sha256 | None) -> None:
+    async def _prune(self, session: _SessionCopy, initial: Sha256 | None) -> None:
         """Delete the objects of dropped commits, if newer ones are complete."""
         id = session.stored.session
-        unused = {key for key in self.there if key.startswith(objects_prefix(id))}
+        unused = {key for key in self.mirrored if key.startswith(objects_prefix(id))}
         used = (initial, *(c.manifest for log in (session.stored, session.copied) for c in log.state.commits))
         for manifest in dict.fromkeys(used):
-            if manifest is not None and manifest_key(id, manifest) in self.there:
+            if manifest is not None and manifest_key(id, manifest) in self.mirrored:
                 unused -= await self._states(id, manifest)
         complete = 0
         for commit in reversed(session.copied.valid):
@@ -267,7 +267,7 @@ class Copier:
 
     async def _known_releases(self) -> None:
         """Copy the releases that were damaged in the store when their log entries were copied."""
-        while (entry := release.entry_key(self._release_entries + 1)) in self.there:
+        while (entry := release.entry_key(self._release_entries + 1)) in self.mirrored:
             self._releases.take(await self._mirror.get(entry))
             self._release_entries += 1
         for id in self._releases.known:
@@ -276,21 +276,21 @@ class Copier:
     async def _remove_deleted(self, keys: set[str]) -> None:
         """Propagate deletions to the mirror: of datasets, releases, and old entries of the ledger and of the audit draws."""
         noted = layout.deleted_datasets(keys)
-        gone = [key for key in sorted(noted & self.there - keys) if not await objects.exists(self._store, key)]
-        gone += self.there.intersection(map(release.description_key, self._releases.deleted))
+        gone = [key for key in sorted(noted & self.mirrored - keys) if not await objects.exists(self._store, key)]
+        gone += self.mirrored.intersection(map(release.description_key, self._releases.deleted))
         if gone:
             parts = await self._named(gone)
             await self._delete(gone)
-            parts -= await self._named(key for key in self.there if layout.hash_in(key) and layout.names_others(key))
+            parts -= await self._named(key for key in self.mirrored if layout.hash_in(key) and layout.names_others(key))
             await self._delete([key for key in parts if not key.endswith(".json")])  # Tokenizers and models stay.
         series: dict[str, list[str]] = {}
-        for key in sorted(key for key in self.there if key.startswith(layout.SERIES)):
+        for key in sorted(key for key in self.mirrored if key.startswith(layout.SERIES)):
             series.setdefault(key.rpartition("/")[0], []).append(key)
         await self._delete([key for each in series.values() for key in each[:-_TRIMMED_KEPT] if key not in keys])
 
     async def _remove_evidence(self, keys: set[str]) -> None:
         """Delete the evidence that the store lacks, if the retention limits explain that (:mod:`dcnr.orchestrator.audit.evidence`)."""
-        while (entry := f"{layout.EVIDENCE}{len(self._evidence) + 1:020d}") in self.there:
+        while (entry := f"{layout.EVIDENCE}{len(self._evidence) + 1:020d}") in self.mirrored:
             try:
                 id, size_bytes = json.loads(await self._mirror.get(entry))
                 self._evidence.append((str(id), int(size_bytes)))
@@ -301,7 +301,7 @@ class Copier:
             total += size_bytes
             if count > self._limits.evidence_most or total > self._limits.evidence_bytes:
                 old.add(f"{layout.EVIDENCE}{id}")
-        await self._delete([key for key in self.there - keys if key.rpartition("/")[0] in old])
+        await self._delete([key for key in self.mirrored - keys if key.rpartition("/")[0] in old])
 
     async def _named(self, keys: Iterable[str]) -> set[str]:
         return {other for key in sorted(keys) for other in layout.named(key, await self._mirror.get(key))}

@@ -37,8 +37,8 @@ _NUMBER = re.compile(r"(.*/)(\d{20})")
 
 def hash_in(key: str) -> Sha256 | None:
     """The hash of an object's bytes, if its name says it."""
-    found = _HASHED.fullmatch(key)
-    return None if found is None else Sha256(found[found.lastindex or 0])
+    match = _HASHED.fullmatch(key)
+    return None if match is None else Sha256(match[match.lastindex or 0])
 
 
 def roots(keys: Iterable[str]) -> list[str]:
@@ -64,10 +64,10 @@ def deleted_datasets(keys: Iterable[str]) -> set[str]:
 
 def before(key: str) -> str:
     """Returns the previous key of a numbered series; '' = there is none, or it may have been deleted."""
-    found = _NUMBER.fullmatch(key)
-    if found is None or int(found[2]) <= 1 or key.startswith(TRIMMED):
+    match = _NUMBER.fullmatch(key)
+    if match is None or int(match[2]) <= 1 or key.startswith(TRIMMED):
         return ""
-    return f"{found[1]}{int(found[2]) - 1:020d}"
+    return f"{match[1]}{int(match[2]) - 1:020d}"
 
 
 def names_others(key: str) -> bool:

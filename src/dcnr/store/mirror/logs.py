@@ -11,7 +11,7 @@ from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_ent
 from dcnr.store.mirror.objects import read
 
 
-class Log:
+class ReplayedLog:
     """A replayed session log, with its state and its valid checkpoints."""
 
     def __init__(self, session: SessionId) -> None:
@@ -24,7 +24,7 @@ class Log:
     def next_key(self) -> str:
         return log_key(self.session, self.state.last + 1)
 
-    def fork(self) -> Log:
+    def fork(self) -> ReplayedLog:
         """Returns a copy that can be advanced independently."""
         return copy.copy(self)
 

@@ -34,19 +34,19 @@ class ContinuedElsewhere(Refused):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Source:
+class PrimaryStore:
     """The primary store that a mirror copies. ``stores``: its id and its predecessors', as in :class:`~dcnr.session.lineage.Lineage`."""
 
     url: str
     stores: tuple[str, ...]
 
 
-async def source_of(mirror: Store) -> Source | None:
+async def source_of(mirror: Store) -> PrimaryStore | None:
     """Returns the primary store of a mirror; ``None`` = it has never been a mirror. Raises :class:`CorruptObject`."""
     data = await read(mirror, SOURCE)
     try:
         value = None if data is None else json.loads(data)
-        return value and Source(url=str(value["url"]), stores=tuple(map(str, value["stores"])))
+        return value and PrimaryStore(url=str(value["url"]), stores=tuple(map(str, value["stores"])))
     except (ValueError, TypeError, KeyError) as error:
         raise CorruptObject(f"{mirror.url}/{SOURCE} is damaged: {error}") from error
 
@@ -94,7 +94,7 @@ async def still_a_mirror(mirror: Store) -> None:
         raise ContinuedElsewhere(f"{mirror.url} was continued as a store")
 
 
-async def claim(mirror: Store, source: Source) -> None:
+async def claim(mirror: Store, source: PrimaryStore) -> None:
     """Make an empty store a mirror, unless it is that one already. Raises :class:`UsageError` and :class:`ContinuedElsewhere`."""
     if (await stores_of(mirror))[-1] == source.stores[-1]:
         raise UsageError(f"--mirror {mirror.url} is the store itself, or a backup of it: give an empty place")

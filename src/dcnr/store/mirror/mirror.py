@@ -16,7 +16,7 @@ from dcnr.runtime.ports import Store
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
 
-Open = Callable[[str, bool], Awaitable[Store]]
+OpenStore = Callable[[str, bool], Awaitable[Store]]
 """Callback that opens the store at a URL, and creates it if its second argument is true."""
 
 _LISTING_SHARE = 0.005
@@ -47,9 +47,9 @@ class Mirror:
         self,
         *,
         store: Store,
-        source: markers.Source,
+        source: markers.PrimaryStore,
         url: str,
-        open: Open,
+        open: OpenStore,
         limits: Limits,
         post: Callable[[Event], None],
         unix_s: Callable[[], float],
@@ -70,7 +70,7 @@ class Mirror:
         self._stopped: set[_Lane] = set()
         """The lanes whose last round could not use the mirror."""
         self._opening: asyncio.Task[Store] | None = None
-        self._hinted = -_HINT_S, -1
+        self._freshness_written = -_HINT_S, -1
         """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
 
     async def reach(self, *, create: bool) -> None:
@@ -90,7 +90,7 @@ class Mirror:
             self._tell(f"the mirror gets nothing for now: {reason}")
         self._stopped.add(lane)
 
-    def _go_on(self, lane: _Lane) -> None:
+    def _resume(self, lane: _Lane) -> None:
         if self._stopped == {lane}:
             self._tell("the mirror gets copies again")
         self._stopped.discard(lane)
@@ -153,8 +153,8 @@ class Mirror:
             if not problems:
                 lane.complete_at = began
             self._ended(lane, "".join(problems[:1]))
-            await self._hint(mirror)
-            self._go_on(lane)
+            await self._write_freshness(mirror)
+            self._resume(lane)
             await self._pause(lane, max(pause_s, self._limits.mirror_interval_s))
 
     def _hold(self, session: SessionId, step: int) -> None:
@@ -174,11 +174,13 @@ class Mirror:
                 await lane.asked.wait()
         lane.asked.clear()
 
-    async def _hint(self, mirror: Store) -> None:
+    async def _write_freshness(self, mirror: Store) -> None:
         """Write the time up to which the mirror is complete, so that a failover can report how old it is."""
         now, state = asyncio.get_running_loop().time(), self.state()
-        if state.behind_s >= 0 and (now > self._hinted[0] + _HINT_S or state.copied_bytes != self._hinted[1]):
-            self._hinted = now, state.copied_bytes
+        if state.behind_s >= 0 and (
+            now > self._freshness_written[0] + _HINT_S or state.copied_bytes != self._freshness_written[1]
+        ):
+            self._freshness_written = now, state.copied_bytes
             await mirror.put_hint(markers.COPIED, str(int(self._unix_s() - state.behind_s)).encode())
 
     def state(self, lanes: tuple[_Lane, ...] = ()) -> MirrorState:

@@ -15,11 +15,11 @@ from dcnr.runtime.ports import Store
 from dcnr.session.lineage import SUPERSEDED, Lineage, refusal
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.continuing import lineage_of
-from dcnr.store.mirror.mirror import Mirror, Open
+from dcnr.store.mirror.mirror import Mirror, OpenStore
 from dcnr.store.mirror.objects import exists, first
 
 
-async def refuse_if_continued(store: Store, open: Open, limits: Limits) -> bool:
+async def refuse_if_continued(store: Store, open: OpenStore, limits: Limits) -> bool:
     """Raises :class:`Refused` if the store's mirror was promoted in its place. Returns whether it is certain that it was not."""
     url, stores = await markers.mirror_of(store), await markers.stores_of(store)
     if await exists(store, SUPERSEDED):
@@ -47,7 +47,7 @@ async def begin(
     *,
     sure: bool,
     peer: PeerId,
-    open: Open,
+    open: OpenStore,
     limits: Limits,
     post: Callable[[Event], None],
     unix_s: Callable[[], float],
@@ -58,7 +58,7 @@ async def begin(
     known = await markers.mirror_of(store)
     url, mirror = known if wanted is None else wanted, None
     if url:
-        source = markers.Source(url=store.url, stores=await markers.stores_of(store))
+        source = markers.PrimaryStore(url=store.url, stores=await markers.stores_of(store))
         mirror = Mirror(
             store=store, source=source, url=url, open=open, limits=limits, post=post, unix_s=unix_s, tell=tell
         )

@@ -17,44 +17,44 @@ from grpc_health.v1 import health_pb2
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.membership.connection import Line
+from dcnr.membership.connection import ConnectionState
 
 _METHOD = "/grpc.health.v1.Health/Check"
 _NO_ANSWER = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
 
-class Watch:
+class CallMonitor:
     """Liveness monitor of one connection. ``silent`` is the reason for which it was given up, and empty before."""
 
     def __init__(self, channel: Any, limits: Limits) -> None:
         self.silent = ""
         self._loop = asyncio.get_running_loop()
-        self._line = Line(limits, self._now(), answers=True)
-        self._uploads: list[Line] = []
+        self._line = ConnectionState(limits, self._now(), peer_acks=True)
+        self._uploads: list[ConnectionState] = []
         self._check = channel.unary_unary(
             _METHOD, health_pb2.HealthCheckRequest.SerializeToString, health_pb2.HealthCheckResponse.FromString
         )
         self._calls: list[Any] = []
         self._limits = limits
-        self._asking: asyncio.Task[None] | None = None
+        self._health_check: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
     async def over(self, call: Any) -> AsyncIterator[None]:
         """Cancel ``call`` if the server is silent for too long."""
         if not self._calls:
-            self._line.look(self._now())  # Nothing was expected since the last call.
-            self._look_later()
+            self._line.tick(self._now())  # Nothing was expected since the last call.
+            self._schedule_tick()
         self._calls.append(call)
         try:
             yield
         finally:
             self._calls.remove(call)
             if not self._calls:
-                await self._rest()
+                await self._stop_checks()
 
     @contextmanager
-    def hears_for(self, upload: Line) -> Iterator[None]:
+    def covering(self, upload: ConnectionState) -> Iterator[None]:
         """Count messages of other calls as keepalives for ``upload``, whose sender monitors it and expects more than health checks."""
         self._uploads.append(upload)
         try:
@@ -67,30 +67,30 @@ class Watch:
         for line in (self._line, *self._uploads):
             line.heard(self._now())
 
-    async def _rest(self) -> None:
+    async def _stop_checks(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        asking, self._asking = self._asking, None
-        if asking is not None:
-            asking.cancel()
-            await asyncio.gather(asking, return_exceptions=True)
+        health_check, self._health_check = self._health_check, None
+        if health_check is not None:
+            health_check.cancel()
+            await asyncio.gather(health_check, return_exceptions=True)
 
     def _now(self) -> Instant:
         return Instant(self._loop.time())
 
-    def _look_later(self) -> None:
-        self._timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._look)
+    def _schedule_tick(self) -> None:
+        self._timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._tick)
 
-    def _look(self) -> None:
-        self.silent = self.silent or self._line.look(self._now())[1]
+    def _tick(self) -> None:
+        self.silent = self.silent or self._line.tick(self._now())[1]
         if self.silent:
             for call in self._calls:
                 call.cancel()
-        elif self._asking is None or self._asking.done():
-            self._asking = self._loop.create_task(self._ask(), name="ask for health")
-        self._look_later()
+        elif self._health_check is None or self._health_check.done():
+            self._health_check = self._loop.create_task(self._check_health(), name="ask for health")
+        self._schedule_tick()
 
-    async def _ask(self) -> None:
+    async def _check_health(self) -> None:
         try:
             check = self._check(health_pb2.HealthCheckRequest(), timeout=self._limits.red_most_s)
         except grpc.aio.UsageError:  # Closing a channel cancels only the calls that are being read at that moment.

@@ -49,7 +49,7 @@ _ProtoT = TypeVar("_ProtoT", bound=Proto)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class _Plan:
+class _Conversion:
     """The conversion of a class: for each field its name, and the functions to and from protobuf."""
 
     python: type[Any]
@@ -59,20 +59,20 @@ class _Plan:
 
 def to_proto(message: Message) -> Any:
     """Convert a message dataclass to protobuf. Raises :class:`WireError` if a value does not fit its field."""
-    return _encode(_PLANS[type(message)], message)
+    return _encode(_CONVERSIONS[type(message)], message)
 
 
 def from_proto(proto: Proto) -> Any:
     """Convert from protobuf. Raises :class:`WireError` for a missing part, an unknown enum value or a negative shape."""
-    plan = _BY_PROTO.get(proto.DESCRIPTOR.full_name)
-    if plan is None:
+    conversion = _BY_PROTO.get(proto.DESCRIPTOR.full_name)
+    if conversion is None:
         raise WireError(f"{proto.DESCRIPTOR.full_name} has no message class")
-    return _decode(plan, proto)
+    return _decode(conversion, proto)
 
 
 def proto_class(message_class: type[Message]) -> type[Proto]:
     """The protobuf class of a message class."""
-    return _PLANS[message_class].proto
+    return _CONVERSIONS[message_class].proto
 
 
 def parse(proto: type[_ProtoT], data: bytes) -> _ProtoT:
@@ -90,23 +90,23 @@ def tensor_bytes(ref: TensorRef) -> int:
     return math.prod(ref.shape) * _ITEM_BYTES[ref.dtype]
 
 
-def _encode(plan: _Plan, value: Any) -> Proto:
-    if type(value) is not plan.python:
-        raise WireError(f"expected {plan.python.__name__}, found {type(value).__name__}")
+def _encode(conversion: _Conversion, value: Any) -> Proto:
+    if type(value) is not conversion.python:
+        raise WireError(f"expected {conversion.python.__name__}, found {type(value).__name__}")
     try:
-        return plan.proto(**{name: encode(getattr(value, name)) for name, encode, _ in plan.fields})
+        return conversion.proto(**{name: encode(getattr(value, name)) for name, encode, _ in conversion.fields})
     except (TypeError, ValueError) as error:
-        raise WireError(f"{plan.python.__name__} cannot be sent: {error}") from error
+        raise WireError(f"{conversion.python.__name__} cannot be sent: {error}") from error
 
 
-def _decode(plan: _Plan, proto: Proto) -> Any:
+def _decode(conversion: _Conversion, proto: Proto) -> Any:
     values = {}
-    for name, _, decode in plan.fields:
+    for name, _, decode in conversion.fields:
         try:
             values[name] = decode(proto)
         except ValueError as error:
-            raise WireError(f"{plan.python.__name__}.{name}: {error}") from error
-    return plan.python(**values)
+            raise WireError(f"{conversion.python.__name__}.{name}: {error}") from error
+    return conversion.python(**values)
 
 
 def _encode_tensor(ref: TensorRef) -> Proto:
@@ -156,8 +156,8 @@ def _item(owner: type[Any], name: str, hint: Any) -> tuple[_Convert, _Convert]:
         return _encode_tensor, decode_tensor
     if _is_enum(hint):
         return int, hint
-    plan = _plan(hint)
-    return (lambda value: _encode(plan, value)), (lambda proto: _decode(plan, proto))
+    conversion = _conversion(hint)
+    return (lambda value: _encode(conversion, value)), (lambda proto: _decode(conversion, proto))
 
 
 def _pair(proto: Any) -> tuple[_Convert, _Convert]:
@@ -194,11 +194,11 @@ def _field(owner: type[Any], name: str, hint: Any) -> tuple[str, _Convert, _Conv
     return name, encode, nested
 
 
-def _plan(python: type[Any]) -> _Plan:
-    known = _PLANS.get(python)
+def _conversion(python: type[Any]) -> _Conversion:
+    known = _CONVERSIONS.get(python)
     if known is None:
         hints = typing.get_type_hints(python)
-        known = _PLANS[python] = _Plan(
+        known = _CONVERSIONS[python] = _Conversion(
             python=python,
             proto=getattr(messages_pb2, python.__name__),
             fields=tuple(_field(python, field.name, hints[field.name]) for field in dataclasses.fields(python)),
@@ -206,8 +206,10 @@ def _plan(python: type[Any]) -> _Plan:
     return known
 
 
-_PLANS: dict[type[Any], _Plan] = {}
-_plan(Incarnation)
+_CONVERSIONS: dict[type[Any], _Conversion] = {}
+_conversion(Incarnation)
 for _class in MESSAGE_CLASSES:
-    _plan(_class)
-_BY_PROTO: dict[str, _Plan] = {plan.proto.DESCRIPTOR.full_name: plan for plan in _PLANS.values()}
+    _conversion(_class)
+_BY_PROTO: dict[str, _Conversion] = {
+    conversion.proto.DESCRIPTOR.full_name: conversion for conversion in _CONVERSIONS.values()
+}

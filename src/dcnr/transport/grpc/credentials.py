@@ -23,7 +23,7 @@ from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId, Sha256
 from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, Caller, Community, prove
 from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
-from dcnr.membership.rate_limit import Allowances
+from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
 from dcnr.runtime.keys import Certificate, fingerprint
 from dcnr.transport.grpc import proxy, status, transport
@@ -88,8 +88,8 @@ class Security:
         self._pins: dict[str, _Pin] = {}
         self._proofs: dict[Sha256, tuple[tuple[Signed, ...], _Metadata]] = {}
         self._callers: dict[bytes, Caller] = {}
-        self._allowances = Allowances(limits.calls_per_s, limits.calls_burst)
-        self._strangers = Allowances(limits.non_member_calls_per_s, limits.non_member_calls_burst)
+        self._allowances = TokenBuckets(limits.calls_per_s, limits.calls_burst)
+        self._non_members = TokenBuckets(limits.non_member_calls_per_s, limits.non_member_calls_burst)
         self._changes = 0
         """Value of ``Community.changes`` for which the cached callers were verified."""
 
@@ -101,7 +101,7 @@ class Security:
         http_proxy = proxy.choose(address, target, self._http_proxy, self._environment)
         pin = self._pins.get(address)
         if pin is None:
-            pin = self._pins[address] = await self._meet(address, target, http_proxy)
+            pin = self._pins[address] = await self._identify(address, target, http_proxy)
         if to_orchestrator and pin.record.role != ORCHESTRATOR:
             self.forget(address)
             raise Refused(
@@ -113,7 +113,7 @@ class Security:
             caller = self.machine if self.machine is not None and call in MEMBER_CALLS else self
             return caller._proof(certificate)
 
-        return _Proving(self._channel(target, receive_bytes, pin.certificate, http_proxy), prove)
+        return _AuthenticatedChannel(self._channel(target, receive_bytes, pin.certificate, http_proxy), prove)
 
     def forget(self, address: str) -> None:
         """Drop the pinned certificate of an address that did not answer: another program may be there next time."""
@@ -129,7 +129,7 @@ class Security:
         credentials = grpc.ssl_channel_credentials(root_certificates=certificate)
         return transport.open_channel(target, self._limits, receive_bytes, http_proxy, credentials)
 
-    async def _meet(self, address: str, target: str, http_proxy: str) -> _Pin:
+    async def _identify(self, address: str, target: str, http_proxy: str) -> _Pin:
         try:
             async with asyncio.timeout(self._limits.dial_timeout_s):
                 der = await _certificate_at(target, http_proxy)
@@ -140,7 +140,7 @@ class Security:
             ) from error
         except (OSError, TimeoutError, EOFError) as error:
             raise Unreachable(f"{address} does not answer ({_reason(error)})") from error
-        found, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
+        sha256, pem = fingerprint(der), ssl.DER_cert_to_PEM_cert(der).encode()
         channel = self._channel(target, transport.message_bytes(self._limits), pem, http_proxy)
         try:
             method = channel.unary_unary(
@@ -156,10 +156,10 @@ class Security:
         finally:
             await channel.close()
         before = self.community.charters.envelopes
-        record = self.community.server(introduced, found)
+        record = self.community.server(introduced, sha256)
         if self.community.charters.envelopes != before:
             self._learned()
-        return _Pin(certificate=pem, sha256=found, introduced=introduced, record=record)
+        return _Pin(certificate=pem, sha256=sha256, introduced=introduced, record=record)
 
     def _proof(self, certificate: Sha256) -> tuple[tuple[str, bytes], ...]:
         """Returns the call metadata that authenticates this process to the server with this certificate. It is cached per admission."""
@@ -189,7 +189,7 @@ class Security:
         caller = self._proven(context)
         now = asyncio.get_running_loop().time()
         if not (
-            self._allowances.take(caller.peer, now) if caller.roles else self._strangers.take(_origin(context), now)
+            self._allowances.take(caller.peer, now) if caller.roles else self._non_members.take(_origin(context), now)
         ):
             raise Refused("too many calls: wait a moment")
         return caller
@@ -225,25 +225,25 @@ class Security:
         self.community.check_call(caller, call)
         return caller
 
-    def check_server(self, address: str, said: Descriptor) -> None:
+    def check_server(self, address: str, descriptor: Descriptor) -> None:
         """Raises :class:`Refused` if the peer at an address claims to be another one."""
         pin = self._pins.get(address)
         if pin is None:  # Another call has just found a different program there.
-            raise Refused(f"nobody has proven to be {said.role} {said.peer}")
-        if (pin.record.peer, pin.record.role) != (said.peer, said.role):
-            raise Refused(f"{pin.record.role} {pin.record.peer} claims to be {said.role} {said.peer}")
-        self.community.check_version(said)
+            raise Refused(f"nobody has proven to be {descriptor.role} {descriptor.peer}")
+        if (pin.record.peer, pin.record.role) != (descriptor.peer, descriptor.role):
+            raise Refused(f"{pin.record.role} {pin.record.peer} claims to be {descriptor.role} {descriptor.peer}")
+        self.community.check_version(descriptor)
 
-    def check_client(self, caller: Caller, said: Descriptor) -> None:
+    def check_client(self, caller: Caller, descriptor: Descriptor) -> None:
         """Raises :class:`Refused` if a caller claims to be another peer, or an orchestrator that the charter does not name."""
-        if caller.peer not in ("", said.peer):
-            raise Refused(f"peer {caller.peer} claims to be {said.role} {said.peer}")
-        if said.role == ORCHESTRATOR and ORCHESTRATOR not in caller.roles:
-            raise Refused(f"the charter of this community does not name orchestrator {said.peer}")
-        self.community.check_version(said)
+        if caller.peer not in ("", descriptor.peer):
+            raise Refused(f"peer {caller.peer} claims to be {descriptor.role} {descriptor.peer}")
+        if descriptor.role == ORCHESTRATOR and ORCHESTRATOR not in caller.roles:
+            raise Refused(f"the charter of this community does not name orchestrator {descriptor.peer}")
+        self.community.check_version(descriptor)
 
 
-class _Proving:
+class _AuthenticatedChannel:
     """A channel that adds the caller's proof to the metadata. ``prove`` is asked for each call, because the admission may change."""
 
     def __init__(self, channel: Any, prove: Callable[[str], _Metadata]) -> None:

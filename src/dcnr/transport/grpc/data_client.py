@@ -23,16 +23,16 @@ from dcnr.model.node_type import AXES_MOST
 from dcnr.protocol.messages import Answered, Ask, RowsRef
 from dcnr.runtime.ports import Content, TensorTable
 from dcnr.transport.grpc import status, transport
-from dcnr.transport.grpc.call_monitor import Watch
+from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.codec import decode_tensor, from_proto, tensor_bytes, to_proto
-from dcnr.transport.grpc.downloads import Answers
+from dcnr.transport.grpc.downloads import DownloadAcks
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.interrupted import Interrupted
 from dcnr.transport.grpc.presigned import fetch
 from dcnr.transport.grpc.progress import Progress
 from dcnr.transport.grpc.transport import decoded, serialize
-from dcnr.transport.grpc.uplink import Transit, Uplink
-from dcnr.transport.grpc.uploads import Upload, read, send
+from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
+from dcnr.transport.grpc.uploads import OutgoingObject, read, send
 
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
@@ -61,7 +61,7 @@ class DataClient:
         self._uplink = uplink or Uplink(limits)
         self._uploads = Interrupted[tuple[str, Progress]](limits)
         """Interrupted uploads that can be resumed, each with its name and progress."""
-        self._downloads = Interrupted[_Download](limits)
+        self._downloads = Interrupted[_PartialDownload](limits)
         self._resolve = resolve
         self._pacer = pacer or Pacer()
         self._down = down or Pacer()
@@ -72,11 +72,11 @@ class DataClient:
         self._given_up: list[_Channel] = []
         """Connections on which a service was silent, until their last calls have ended."""
         self._closed = False
-        self._indirect: dict[str, _Pause] = {}
+        self._indirect: dict[str, _Backoff] = {}
         """Backoff for each service whose newest presigned URL could not be read from here."""
         self._pnodes: set[str] = set()
         """Addresses of other PNodes. At all others, only an orchestrator is accepted."""
-        self._released: set[str] = set()
+        self._legacy_upload: set[str] = set()
         """Addresses of older services that lack resumable uploads and only have ``PutObject``."""
 
     async def __aenter__(self) -> DataClient:
@@ -107,7 +107,7 @@ class DataClient:
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
         """Read a state object, directly from the store if possible, else through the data service. Raises :class:`CorruptObject`."""
-        download = _Download(key=_object_key(session, sha256), sha256=sha256, token=token)
+        download = _PartialDownload(key=_object_key(session, sha256), sha256=sha256, token=token)
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key
         if address and (begun := self._downloads.take(same)) is not None:
@@ -118,11 +118,11 @@ class DataClient:
             if not address and (pause is None or loop.time() >= pause.until):
                 try:
                     data = await self._get(at, download, left_s, signed=True)
-                except _Elsewhere as error:
+                except _DirectReadFailed as error:
                     length_s = self._limits.direct_retry_first_s
                     if pause is not None:
                         length_s = min(2 * pause.length_s, self._limits.direct_retry_most_s)
-                    self._indirect[at] = _Pause(until=loop.time() + length_s, length_s=length_s)
+                    self._indirect[at] = _Backoff(until=loop.time() + length_s, length_s=length_s)
                     logger.info("%s is read through the data service for %.0f s: %s", download.key, length_s, error)
                 else:
                     self._indirect.pop(at, None)
@@ -140,7 +140,7 @@ class DataClient:
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
         """Upload a state object. Succeeds if it already exists."""
-        upload = Upload(key=_object_key(session, sha256), token=token, data=data)
+        upload = OutgoingObject(key=_object_key(session, sha256), token=token, data=data)
         same = peer, upload.key, token
         if address and (begun := self._uploads.take(same)) is not None:
             upload.name, upload.progress = begun
@@ -152,7 +152,7 @@ class DataClient:
                 self._uploads.keep(same, (upload.name, upload.progress))
             raise
 
-    async def _upload(self, peer: PeerId | None, upload: Upload, address: str = "") -> None:
+    async def _upload(self, peer: PeerId | None, upload: OutgoingObject, address: str = "") -> None:
         await self._retried(
             peer, lambda at, left_s: self._send(at, upload, left_s), progress=upload.progress, address=address
         )
@@ -191,11 +191,11 @@ class DataClient:
 
     async def put_dataset_object(self, key: str, data: bytes, token: str = "") -> None:
         """Upload an object under its key, which contains its sha256. Weights of releases need a token."""
-        await self._upload(None, Upload(key=key, token=token, data=data))
+        await self._upload(None, OutgoingObject(key=key, token=token, data=data))
 
     async def get_dataset_object(self, key: str, token: str = "", peer: PeerId | None = None) -> bytes:
         """Read an object by its key, whose last part starts with its sha256. Objects of sessions need a token."""
-        download = _Download(key=key, sha256=key.rpartition("/")[2].partition(".")[0], token=token)
+        download = _PartialDownload(key=key, sha256=key.rpartition("/")[2].partition(".")[0], token=token)
         return await self._retried(
             peer, lambda address, left_s: self._get(address, download, left_s), progress=download.progress
         )
@@ -219,8 +219,8 @@ class DataClient:
             async with self._connected(address) as connection:
                 call = connection.channel.unary_unary(path, serialize, reply.FromString)(request, timeout=left_s)
                 try:
-                    with _explained(address):
-                        async with self._watched(address, connection, call):
+                    with _translated_errors(address):
+                        async with self._monitored(address, connection, call):
                             return decoded(await call)
                 finally:
                     call.cancel()
@@ -235,10 +235,10 @@ class DataClient:
         async with self._connected(address) as connection:
             call = connection.channel.unary_stream(path, serialize, reply.FromString)(request, timeout=left_s)
             try:
-                with _explained(address):
-                    async with self._watched(address, connection, call):
+                with _translated_errors(address):
+                    async with self._monitored(address, connection, call):
                         while (chunk := await transport.read(call)) is not transport.EOF:
-                            connection.watch.heard()
+                            connection.monitor.heard()
                             await self._down.take(decoded(chunk).ByteSize())
                             yield chunk
             finally:
@@ -248,17 +248,17 @@ class DataClient:
         """Stream the chunks of an object. Each is acknowledged to a PNode, unless it is of a version without ``ReadObject``."""
         if address in self._pnodes:
             path, reply = _data_method("ReadObject")
-            answers, begun = Answers(request), False
+            acks, begun = DownloadAcks(request), False
             async with self._connected(address) as connection:
-                call = connection.channel.stream_stream(path, serialize, reply.FromString)(answers.messages())
+                call = connection.channel.stream_stream(path, serialize, reply.FromString)(acks.messages())
                 try:
-                    with _explained(address):
+                    with _translated_errors(address):
                         try:
-                            async with self._watched(address, connection, call):
+                            async with self._monitored(address, connection, call):
                                 while (chunk := await transport.read(call)) is not transport.EOF:
-                                    connection.watch.heard()
+                                    connection.monitor.heard()
                                     await self._down.take(decoded(chunk).ByteSize())
-                                    answers.read(len(chunk.data))
+                                    acks.read(len(chunk.data))
                                     begun = True
                                     yield chunk
                             return
@@ -270,37 +270,37 @@ class DataClient:
                                 raise Unreachable(f"{address}: the connection broke during {request.key}") from error
                 finally:
                     call.cancel()
-                    answers.close()
+                    acks.close()
         async with aclosing(self._streamed(address, "GetObject", request)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
     @asynccontextmanager
-    async def _watched(self, address: str, connection: _Channel, call: Any) -> AsyncIterator[None]:
+    async def _monitored(self, address: str, connection: _Channel, call: Any) -> AsyncIterator[None]:
         """Monitor ``call`` while the block runs. Raises :class:`Unreachable` if the service is silent for too long."""
-        async with connection.watch.over(call):
+        async with connection.monitor.over(call):
             try:
                 yield
             except (asyncio.CancelledError, grpc.aio.AioRpcError) as error:
-                if not connection.watch.silent or transport.cancelled_from_outside():
+                if not connection.monitor.silent or transport.cancelled_from_outside():
                     raise
                 self._give_up(address, connection)
-                raise Unreachable(f"{address}: {connection.watch.silent}") from error
+                raise Unreachable(f"{address}: {connection.monitor.silent}") from error
 
     def _give_up(self, address: str, connection: _Channel) -> None:
         """Retire the connection to a silent service: the next call opens another one, and this one is closed after its last call."""
         if self._channels.get(address) is connection:
             self._given_up.append(self._channels.pop(address))
 
-    async def _get(self, address: str, download: _Download, left_s: float, signed: bool = False) -> bytes:
-        """Make one attempt to download an object. Raises :class:`_Elsewhere` if it cannot be read from its presigned URL."""
+    async def _get(self, address: str, download: _PartialDownload, left_s: float, signed: bool = False) -> bytes:
+        """Make one attempt to download an object. Raises :class:`_DirectReadFailed` if it cannot be read from its presigned URL."""
         key, content = download.key, download.content
         request = services_pb2.GetObject(key=key, token=download.token, signed=signed, start=content.tell())
         size: int | None = None
         url = ""
         at = 0
         async with (
-            _in_time(address, left_s) as deadline,
+            _deadline(address, left_s) as deadline,
             aclosing(self._read(address, request)) as chunks,
         ):
             async for chunk in chunks:
@@ -319,7 +319,7 @@ class DataClient:
                     raise WireError(f"{key}: more than the {size} bytes announced")
                 download.progress.reached(content.tell())
         if url and size is not None:
-            return await asyncio.to_thread(_from_elsewhere, url, size, download.sha256)
+            return await asyncio.to_thread(_read_presigned, url, size, download.sha256)
         if content.tell() != size:
             raise WireError(f"{key} ended after {content.tell()} bytes")
         # Return the buffer without a copy, so that the object is in memory only once.
@@ -335,14 +335,14 @@ class DataClient:
         assert end is not None
         deadline.reschedule(end + size / self._limits.upload_least_bytes_per_s)
 
-    async def _send(self, address: str, upload: Upload, left_s: float) -> None:
-        if address not in self._released:
+    async def _send(self, address: str, upload: OutgoingObject, left_s: float) -> None:
+        if address not in self._legacy_upload:
             path, reply = _data_method("SendObject")
             slow_s = len(upload.data) / self._limits.upload_least_bytes_per_s
             async with self._connected(address) as connection:
                 call = connection.channel.stream_stream(path, serialize, reply.FromString)(timeout=left_s + slow_s)
                 try:
-                    await send(call, upload, self._limits, self._pacer, connection.watch, connection.transit)
+                    await send(call, upload, self._limits, self._pacer, connection.monitor, connection.window)
                 except grpc.aio.AioRpcError as error:
                     if error.code() is grpc.StatusCode.INTERNAL:
                         # The status of grpc.aio if the connection breaks during a write.
@@ -351,7 +351,7 @@ class DataClient:
                         ) from error
                     if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                         raise status.from_rpc_error(error, address) from error
-                    self._released.add(address)
+                    self._legacy_upload.add(address)
                 except Unreachable:
                     self._give_up(address, connection)
                     raise
@@ -365,7 +365,7 @@ class DataClient:
         async with self._connected(address) as connection:
             call = connection.channel.stream_unary(path, serialize, reply.FromString)(timeout=left_s)
             try:
-                with _explained(address):
+                with _translated_errors(address):
                     try:
                         piece = await read(data, 0, step)
                         await self._pacer.take(len(piece))
@@ -388,7 +388,7 @@ class DataClient:
         view = memoryview(b"")
         offset = arrived = 0
         async with (
-            _in_time(address, left_s) as deadline,
+            _deadline(address, left_s) as deadline,
             aclosing(self._streamed(address, "GetRows", to_proto(ref))) as chunks,
         ):
             async for chunk in chunks:
@@ -504,8 +504,10 @@ class DataClient:
             if address in self._channels:
                 await channel.close()  # Another call was faster.
             else:
-                transit = Transit(self._limits, self._uplink if address in self._pnodes else None)
-                self._channels[address] = _Channel(channel=channel, watch=Watch(channel, self._limits), transit=transit)
+                window = ConnectionWindow(self._limits, self._uplink if address in self._pnodes else None)
+                self._channels[address] = _Channel(
+                    channel=channel, monitor=CallMonitor(channel, self._limits), window=window
+                )
         used = self._channels[address]
         used.calls += 1
         try:
@@ -525,8 +527,8 @@ class DataClient:
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Channel:
     channel: Any
-    watch: Watch
-    transit: Transit
+    monitor: CallMonitor
+    window: ConnectionWindow
     calls: int = 0
     """Number of running calls."""
     used_at: float = 0.0
@@ -534,7 +536,7 @@ class _Channel:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Pause:
+class _Backoff:
     """Backoff after a failed direct read: no presigned URL of the service is used ``until`` this loop time."""
 
     until: float
@@ -542,7 +544,7 @@ class _Pause:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Download:
+class _PartialDownload:
     """An object to read, and what has arrived of it."""
 
     key: str
@@ -552,12 +554,12 @@ class _Download:
     progress: Progress = field(default_factory=Progress)
 
 
-class _Elsewhere(Exception):
+class _DirectReadFailed(Exception):
     """An object could not be read from its presigned URL."""
 
 
 @asynccontextmanager
-async def _in_time(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout]:
+async def _deadline(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout]:
     """Yield a deadline of ``left_s``, which can be extended when the size of a download is known. Raises :class:`Unreachable`."""
     try:
         async with asyncio.timeout(left_s) as deadline:
@@ -567,7 +569,7 @@ async def _in_time(address: str, left_s: float) -> AsyncIterator[asyncio.Timeout
 
 
 @contextmanager
-def _explained(address: str) -> Iterator[None]:
+def _translated_errors(address: str) -> Iterator[None]:
     """Translate gRPC errors to :class:`DCNRError`; :class:`Unreachable` if the call was canceled but not its task."""
     try:
         yield
@@ -579,13 +581,13 @@ def _explained(address: str) -> Iterator[None]:
         raise Unreachable(f"{address}: the call was cancelled") from error
 
 
-def _from_elsewhere(url: str, size: int, sha256: str) -> bytes:
+def _read_presigned(url: str, size: int, sha256: str) -> bytes:
     try:
         data = fetch(url, size)
     except Unreachable as error:
-        raise _Elsewhere(str(error)) from error
+        raise _DirectReadFailed(str(error)) from error
     if _sha256(data) != sha256:
-        raise _Elsewhere("the hash of its bytes is wrong")
+        raise _DirectReadFailed("the hash of its bytes is wrong")
     return data
 
 

@@ -16,7 +16,15 @@ import grpc
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, Refused, UsageError
 from dcnr.ids import PeerId
-from dcnr.membership.reachability import Answer, host_of, is_ip, is_private, join_address, parse_near, parse_relayed
+from dcnr.membership.reachability import (
+    DialBackResult,
+    host_of,
+    is_ip,
+    is_private,
+    join_address,
+    parse_near,
+    parse_relayed,
+)
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.generated import reachability_pb2
 
@@ -133,11 +141,13 @@ class DialBack:
         return "" if found.peer == peer else f"peer {found.peer} answers there"
 
 
-async def ask(channels: transport.Channels, address: str, peer: PeerId, ports: Sequence[int], limits: Limits) -> Answer:
+async def ask(
+    channels: transport.Channels, address: str, peer: PeerId, ports: Sequence[int], limits: Limits
+) -> DialBackResult:
     """Ask the peer at an address to connect back to ``peer``. Raises :class:`DCNRError`."""
     request = reachability_pb2.DialBackRequest(peer=peer, ports=ports)
     found = await _call(channels, address, "DialBack", request, limits)
-    return Answer(
+    return DialBackResult(
         by=address,
         peer=PeerId(found.peer),
         seen=found.seen,

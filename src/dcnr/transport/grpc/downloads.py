@@ -15,10 +15,10 @@ from dcnr.runtime.ports import ObjectService
 from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.transport import BROKEN
-from dcnr.transport.grpc.uplink import Transit, Uplink
+from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 
 
-class Answers:
+class DownloadAcks:
     """The reader's side of a download stream: ``request``, and then acknowledgments with the number of bytes that it has."""
 
     def __init__(self, request: Any) -> None:
@@ -61,7 +61,7 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
     if request is transport.EOF:
         return
     size, chunks = await open_object(data, request)
-    transit = Transit(limits, uplink)
+    window = ConnectionWindow(limits, uplink)
     sent = arrived = request.start
 
     async def write() -> None:
@@ -70,9 +70,9 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
         async for chunk in chunks:
             rest = memoryview(chunk)
             while rest:
-                piece = rest[: transit.piece_bytes()]
+                piece = rest[: window.piece_bytes()]
                 rest = rest[len(piece) :]
-                await transit.begin(len(piece), last=False)
+                await window.begin(len(piece), last=False)
                 sent += len(piece)
                 await context.write(services_pb2.DataChunk(data=bytes(piece)))
 
@@ -83,7 +83,7 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
             while arrived < size and (answer := await context.read()) is not transport.EOF:
                 more = max(0, min(answer.start, sent) - arrived)
                 arrived += more
-                transit.arrived(more)
+                window.arrived(more)
 
     async with aclosing(chunks):
         writing = asyncio.create_task(write(), name=f"send {request.key}")
@@ -100,6 +100,6 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
             return
         finally:
             writing.cancel()
-            transit.lost(sent - arrived)
+            window.lost(sent - arrived)
             arrived = sent
             await asyncio.gather(writing, return_exceptions=True)

@@ -36,7 +36,7 @@ _CHANNEL = [
 ]
 
 
-class Secret:
+class GroupCredentials:
     """Mutual TLS credentials, for server and client, derived from the secret of a group."""
 
     def __init__(self, secret: str) -> None:
@@ -51,7 +51,9 @@ class Secret:
 class Leader:
     """The leader's gRPC server: accepts group machines whose numeric class equals that of ``own``, and reports them to ``changed``."""
 
-    def __init__(self, secret: Secret, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]) -> None:
+    def __init__(
+        self, secret: GroupCredentials, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]
+    ) -> None:
         self._secret, self._own, self._changed = secret, own, changed
         self._members: dict[str, Member] = {}
         self._notes: dict[str, asyncio.Queue[str | None]] = {}
@@ -89,12 +91,12 @@ class Leader:
                 self._members[address] = member
                 notes = self._notes[address] = asyncio.Queue()
                 self._changed(tuple(self._members.values()))
-                lost, told = asyncio.create_task(_until_lost(back, notes)), ""
+                lost, sent = asyncio.create_task(_until_lost(back, notes)), ""
                 try:
                     yield GroupWelcome()
                     while (idle := await notes.get()) is not None:
-                        if offer.takes_notes and idle != told:
-                            yield GroupWelcome(idle=(told := idle))
+                        if offer.takes_notes and idle != sent:
+                            yield GroupWelcome(idle=(sent := idle))
                 finally:
                     lost.cancel()
                     if self._members.get(address) is member:  # Otherwise it has called again.
@@ -136,10 +138,10 @@ async def _connects(channel: Any) -> bool:
     return True
 
 
-class PartClient:
+class GroupMachineClient:
     """The leader's blocking RPC client for one group machine. Implements :class:`dcnr.runtime.ports.MemberCalls`."""
 
-    def __init__(self, secret: Secret, address: str) -> None:
+    def __init__(self, secret: GroupCredentials, address: str) -> None:
         self._address = address
         self._channel = grpc.secure_channel(address, secret.client, _CHANNEL)
         self._call = self._channel.stream_stream(f"/{_MEMBER}/Call", transport.serialize, GroupPiece.FromString)
@@ -162,7 +164,7 @@ class PartClient:
 
 
 def lend(
-    secret: Secret,
+    secret: GroupCredentials,
     leader: str,
     own: Capabilities,
     part: Executor,

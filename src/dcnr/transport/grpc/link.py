@@ -19,8 +19,8 @@ from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import WireError
 from dcnr.machine import Instant
-from dcnr.membership.connection import Line
-from dcnr.membership.rate_limit import Allowance
+from dcnr.membership.connection import ConnectionState
+from dcnr.membership.rate_limit import TokenBucket
 from dcnr.protocol.messages import Descriptor, Message, TensorFrame
 from dcnr.runtime.ports import LinkEvents, TensorTable
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, parse, proto_class, tensor_bytes, to_proto
@@ -46,7 +46,7 @@ _VARINT_BITS = 63
 _DATA_TAG = bytes([link_pb2.Chunk.DESCRIPTOR.fields_by_name["data"].number << 3 | 2])
 
 
-class Stream(Protocol):
+class ByteStream(Protocol):
     """The common interface of a client's call and a server's context. Messages are bytes."""
 
     async def read(self) -> Any: ...
@@ -112,7 +112,7 @@ def _varint(value: int) -> bytes:
 
 
 @dataclass(slots=True, kw_only=True)
-class Partial:
+class PartialTensor:
     """A tensor that is being received. ``view`` is ``None`` if the driver refused it; then its chunks are skipped."""
 
     number: int
@@ -123,7 +123,7 @@ class Partial:
     offset: int = 0
     hasher: Any = None
     hashing: asyncio.Future[None] | None = None
-    forgetting: asyncio.TimerHandle | None = None
+    expiry: asyncio.TimerHandle | None = None
     """Timer that drops the partial tensor; it runs while there is no link on which the transfer could resume."""
 
     async def take(self, data: memoryview) -> None:
@@ -149,7 +149,7 @@ class Partial:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Departing:
+class _OutgoingTensor:
     """The tensor that is being sent."""
 
     number: int
@@ -162,7 +162,7 @@ class _Departing:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
+class BandwidthLimits:
     """The bandwidth limits of this process, for all its connections together."""
 
     up: Pacer = field(default_factory=Pacer)
@@ -170,14 +170,14 @@ class Pace:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Terms:
+class Handshake:
     """The features and the resume positions that the handshake of a link has negotiated."""
 
     alive: bool = False
     """Whether the peer sends keepalives, and understands acknowledgments and split control frames."""
     bundles: bool = False
     """Whether the peer accepts several control frames in one message."""
-    here: Partial | None = None
+    here: PartialTensor | None = None
     """The tensor that was partly received here on an older link, as announced to the peer."""
     there: tuple[Any, int] | None = None
     """The tensor that the peer has partly received: its header, and how many bytes the peer has."""
@@ -193,15 +193,15 @@ class Link:
         remote: Descriptor,
         nonce: str,
         dialled: bool,
-        stream: Stream,
+        stream: ByteStream,
         table: TensorTable,
         events: LinkEvents,
         limits: Limits,
         ended: Callable[[Link, str, bool], None],
         first: bytes | None = None,
-        terms: Terms,
-        pace: Pace,
-        allowance: Allowance | None = None,
+        terms: Handshake,
+        pace: BandwidthLimits,
+        allowance: TokenBucket | None = None,
     ) -> None:
         self.remote = remote
         self.nonce = nonce
@@ -219,7 +219,7 @@ class Link:
         self.begun = terms.here
         """A partly received tensor, whose transfer may resume on the next link."""
         self._loop = asyncio.get_running_loop()
-        self.line = Line(limits, Instant(self._loop.time()), answers=terms.alive)
+        self.line = ConnectionState(limits, Instant(self._loop.time()), peer_acks=terms.alive)
         self._bundles = terms.bundles
         self._pace = pace
         self._allowance = allowance
@@ -233,18 +233,18 @@ class Link:
         """Bytes of ``_control[0]`` that have been written in pieces."""
         self._first = first
         self._tensors: deque[TensorFrame] = deque()
-        self._departing: _Departing | None = None
+        self._outgoing: _OutgoingTensor | None = None
         """Send state of the oldest queued tensor, once its first chunk was written."""
         self._numbers = 0
         self._continued = terms.there
-        self._partial: Partial | None = None
+        self._partial: PartialTensor | None = None
         self._pieces = bytearray()
         self._read_bytes = 0
         self._unwanted = 0
-        self._say_alive = False
-        self._question = self._answer = 0
+        self._keepalive_due = False
+        self._ping = self._ping_echo = 0
         """Ping number and ping echo to send with the next keepalive; 0 = none."""
-        self._look_timer: asyncio.TimerHandle | None = None
+        self._tick_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
         self._over = asyncio.Event()
         self._bye: str | None = None
@@ -274,12 +274,12 @@ class Link:
             return
         self._over.set()
         self._bye = reason if bye else None
-        if self._look_timer is not None:
-            self._look_timer.cancel()
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
         for frame in self._tensors:
             self._table.release(frame.tensor.handle)
         self._tensors.clear()
-        self._departing = None
+        self._outgoing = None
         if self._partial is not None:
             self.begun = self._partial if self._partial.view is not None else None
             self._partial = None
@@ -290,15 +290,15 @@ class Link:
         if self._first is not None:
             await self._stream.write(self._first)
         while not self._over.is_set() or self._bye is not None:
-            if self._say_alive:
-                self._say_alive = False
+            if self._keepalive_due:
+                self._keepalive_due = False
                 alive = link_pb2.Alive(
                     read_bytes=self._read_bytes,
                     unwanted=self._unwanted,
-                    question=self._question,
-                    answer=self._answer,
+                    question=self._ping,
+                    answer=self._ping_echo,
                 )
-                self._question = self._answer = 0
+                self._ping = self._ping_echo = 0
                 await self._put(link_pb2.Frame(alive=alive).SerializeToString())
             elif self._control and self._passes_whole(self._control[0]):
                 await self._put(self._next_whole())
@@ -325,7 +325,7 @@ class Link:
 
     def _passes_whole(self, frame: bytes) -> bool:
         """Whether a control frame is sent unsplit: it is small enough not to block others, or the peer does not support pieces."""
-        return not self.line.answers or (self._control_offset == 0 and len(frame) <= self.line.piece_bytes)
+        return not self.line.peer_acks or (self._control_offset == 0 and len(frame) <= self.line.piece_bytes)
 
     def _next_whole(self) -> bytes:
         """Pop the next control frame, bundled with those behind it as long as they fit into one piece."""
@@ -354,7 +354,7 @@ class Link:
 
     async def _write_chunk(self) -> None:
         """Write the next chunk of the oldest tensor. Its handle is released after the last one."""
-        tensor = self._departing or self._depart()
+        tensor = self._outgoing or self._start_tensor()
         start = tensor.offset
         data = tensor.data[start : start if tensor.unwanted else start + self._piece_bytes]
         tensor.offset += len(data)
@@ -370,11 +370,11 @@ class Link:
             chunk.size = len(tensor.data)
             chunk.header.CopyFrom(tensor.header)
         await self._put(chunk_frame(chunk, data), urgent=False)
-        if chunk.last and self._departing is tensor:
-            self._departing = None
+        if chunk.last and self._outgoing is tensor:
+            self._outgoing = None
             self._table.release(self._tensors.popleft().tensor.handle)
 
-    def _depart(self) -> _Departing:
+    def _start_tensor(self) -> _OutgoingTensor:
         """Start sending the oldest tensor, or resume the one that an older link has left unfinished."""
         offset = 0
         if self._continued is not None:
@@ -387,13 +387,13 @@ class Link:
                 offset = size
         frame = self._tensors[0]
         self._numbers += 1
-        self._departing = _Departing(
+        self._outgoing = _OutgoingTensor(
             number=self._numbers,
             header=to_proto(frame),
             data=self._table.backend.view(self._table.get(frame.tensor.handle)),
             offset=offset,
         )
-        return self._departing
+        return self._outgoing
 
     # --- in ------------------------------------------------------------------------------------------------
 
@@ -406,7 +406,7 @@ class Link:
             if self._over.is_set():
                 continue
             self.line.heard(self._now())
-            if not self._may_come(1):
+            if not self._within_rate_limit(1):
                 continue
             await self._pace.down.take(len(data))
             try:
@@ -415,7 +415,7 @@ class Link:
                 self.wire_errors += 1
                 self.end(f"malformed frame: {error}")
 
-    def _may_come(self, frames: int) -> bool:
+    def _within_rate_limit(self, frames: int) -> bool:
         """Charge frames to the peer's rate limit. Returns whether they are allowed; if not, the link has ended."""
         if self._allowance is None or self._allowance.take(self._loop.time(), frames):
             return True
@@ -442,7 +442,7 @@ class Link:
             case "bundle":
                 self._take_bundle(frame.bundle)
             case "alive":
-                self._answered(frame.alive)
+                self._take_keepalive(frame.alive)
             case "bye":
                 self.end(f"closed by the peer: {frame.bye.reason}", bye=False)
             case _:
@@ -457,7 +457,7 @@ class Link:
     def _take_bundle(self, bundle: link_pb2.Bundle) -> None:
         if not 1 <= len(bundle.frames) <= BUNDLED_MOST:
             raise WireError(f"a bundle of {len(bundle.frames)} frames, expected 1 to {BUNDLED_MOST}")
-        if self._may_come(len(bundle.frames) - 1):
+        if self._within_rate_limit(len(bundle.frames) - 1):
             for data in bundle.frames:
                 if not self._over.is_set():
                     self._take_control(parse(link_pb2.Frame, data))
@@ -465,17 +465,17 @@ class Link:
     def _count(self, size: int, answer: bool) -> None:
         self._read_bytes += size
         if answer:
-            self._say_alive = True
+            self._keepalive_due = True
             self._wake.set()
 
-    def _answered(self, alive: link_pb2.Alive) -> None:
+    def _take_keepalive(self, alive: link_pb2.Alive) -> None:
         self.line.arrived(self._now(), alive.read_bytes)
         if alive.answer:
-            self.line.answered(self._now(), alive.answer)
+            self.line.ping_echoed(self._now(), alive.answer)
         if alive.question:
-            self._answer, self._say_alive = alive.question, True
-        if self._departing is not None and self._departing.number == alive.unwanted:
-            self._departing.unwanted = True
+            self._ping_echo, self._keepalive_due = alive.question, True
+        if self._outgoing is not None and self._outgoing.number == alive.unwanted:
+            self._outgoing.unwanted = True
         self._wake.set()
 
     def _take_piece(self, piece: link_pb2.Piece) -> None:
@@ -502,7 +502,7 @@ class Link:
                 raise WireError(f"a tensor of {partial.size} bytes ended after {partial.offset}")
             await self._finish(partial)
 
-    def _begin(self, chunk: link_pb2.Chunk) -> Partial:
+    def _begin(self, chunk: link_pb2.Chunk) -> PartialTensor:
         """Check the header before any byte of the tensor is kept, then allocate memory for it."""
         frame: TensorFrame = from_proto(chunk.header)
         expected = tensor_bytes(frame.tensor)
@@ -512,15 +512,15 @@ class Link:
                 f"{self._limits.object_bytes}), but {chunk.size} are announced"
             )
         begun, self.begun = self.begun, None  # Only the first tensor of a link may resume.
-        partial = Partial(number=chunk.frame, frame=frame, size=expected, offset=chunk.offset)
+        partial = PartialTensor(number=chunk.frame, frame=frame, size=expected, offset=chunk.offset)
         if chunk.offset != 0 and (begun is None or begun.frame != frame or begun.offset != chunk.offset):
             raise WireError(f"a tensor goes on at {chunk.offset} that had not come so far")
         if self._events.check_frame(self.remote.peer, frame) is not None:
             # The state machine answers from the header (handle 0): stale, duplicate, no ticket yet, or refused.
             self._events.received(self.remote.peer, self.remote.incarnation, frame)
-            if self.line.answers and not chunk.last:
+            if self.line.peer_acks and not chunk.last:
                 self._unwanted = chunk.frame
-                self._say_alive = True
+                self._keepalive_due = True
                 self._wake.set()
             return partial
         if begun is not None and chunk.offset != 0:
@@ -532,7 +532,7 @@ class Link:
             partial.hasher = hashlib.sha256()
         return partial
 
-    async def _finish(self, partial: Partial) -> None:
+    async def _finish(self, partial: PartialTensor) -> None:
         await partial.hashed()
         if self._over.is_set():
             return
@@ -553,27 +553,27 @@ class Link:
 
     def start(self) -> tuple[asyncio.Task[None], asyncio.Task[None]]:
         """Start the reader and the writer. They end when the call has ended and are never cancelled."""
-        self._look_later()
+        self._schedule_tick()
         return (
             asyncio.create_task(self._guarded(self._read()), name=f"read {self.remote.peer}"),
             asyncio.create_task(self._guarded(self._write()), name=f"write {self.remote.peer}"),
         )
 
-    def _look_later(self) -> None:
-        self._look_timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._look)
+    def _schedule_tick(self) -> None:
+        self._tick_timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._tick)
 
-    def _look(self) -> None:
+    def _tick(self) -> None:
         """Run every heartbeat interval: end the link if the peer is silent, and schedule a keepalive or ping if one is due."""
-        due, silent = self.line.look(self._now())
+        due, silent = self.line.tick(self._now())
         if silent:
             self.fell_silent()
             self.end(silent)
             return
-        self._question = self.line.question(self._now()) or self._question
-        if due or self._question:
-            self._say_alive = True
+        self._ping = self.line.next_ping(self._now()) or self._ping
+        if due or self._ping:
+            self._keepalive_due = True
             self._wake.set()
-        self._look_later()
+        self._schedule_tick()
 
     def _now(self) -> Instant:
         return Instant(self._loop.time())

@@ -22,7 +22,7 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unreachable, VersionMismatch, WireError
 from dcnr.ids import Incarnation, PeerId
-from dcnr.membership.rate_limit import Allowance
+from dcnr.membership.rate_limit import TokenBucket
 from dcnr.membership.reachability import parse_relayed
 from dcnr.protocol.messages import Descriptor, Heartbeat, LineSpeed, Message
 from dcnr.runtime.ports import LinkEvents, TensorTable
@@ -30,7 +30,7 @@ from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.transport.grpc.dial_back import DialBack
 from dcnr.transport.grpc.generated import link_pb2
-from dcnr.transport.grpc.link import Link, Pace, Partial, Terms
+from dcnr.transport.grpc.link import BandwidthLimits, Handshake, Link, PartialTensor
 from dcnr.transport.grpc.transport import BROKEN
 from dcnr.transport.grpc.tunnels import Tunnels
 from dcnr.transport.grpc.uplink import Uplink
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 METHOD = "/dcnr.v1.PNode/Link"
-_LINES_EVERY = 20
+_SPEEDS_EVERY = 20
 """Every so many heartbeats, one carries the measured connection speeds, which hardly change."""
 
 
@@ -52,7 +52,7 @@ class Stoppable(Protocol):
 
 
 @dataclass(slots=True, kw_only=True)
-class _Dial:
+class _DialAttempt:
     """An attempt to connect. ``superseded``: its outcome is ignored."""
 
     call: Any = None
@@ -88,12 +88,12 @@ class LinkHub:
         limits: Limits = LIMITS,
         http_proxy: str = "",
         security: Security | None = None,
-        pace: Pace | None = None,
+        pace: BandwidthLimits | None = None,
     ) -> None:
         self.descriptor = descriptor
         self.limits = limits
         self.security = security
-        self._pace = pace or Pace()
+        self._pace = pace or BandwidthLimits()
         self.uplink = Uplink(limits)
         self.channels: transport.Channels = security or transport.PlainChannels(limits, http_proxy)
         self.tunnels = Tunnels(self.channels, limits)
@@ -106,11 +106,11 @@ class LinkHub:
         self._table = table
         self._events = events
         self._links: dict[PeerId, Link] = {}
-        self._dials: dict[PeerId, _Dial] = {}
+        self._dials: dict[PeerId, _DialAttempt] = {}
         self._incarnations: dict[PeerId, Incarnation] = {}
         self._previous: dict[PeerId, str] = {}
         """Nonce of the newest link with each peer."""
-        self._begun: dict[PeerId, Partial] = {}
+        self._begun: dict[PeerId, PartialTensor] = {}
         """The partly received tensor of each peer whose newest link has ended, kept so that its transfer can resume."""
         self._flooders: dict[PeerId, float] = {}
         """Peers that have sent too many frames, with the loop's time until which they get no link."""
@@ -124,15 +124,15 @@ class LinkHub:
     def send(self, peer: PeerId, message: Message) -> None:
         """Queue a message on the link to a peer. Without a link it is dropped."""
         link = self._links.get(peer)
-        if isinstance(message, Heartbeat) and message.sequence % _LINES_EVERY == 0:
-            message = replace(message, lines=self._lines())
+        if isinstance(message, Heartbeat) and message.sequence % _SPEEDS_EVERY == 0:
+            message = replace(message, lines=self._connection_speeds())
         if link is not None:
             link.send(message)
         if self.security is not None and self.security.community.changes != self._changes:
             self._changes = self.security.community.changes
             self._spawn(self._check_members(), "check members")
 
-    def _lines(self) -> tuple[LineSpeed, ...]:
+    def _connection_speeds(self) -> tuple[LineSpeed, ...]:
         lines = {peer: link.line for peer, link in self._links.items()} | {PeerId(""): self.uplink.measured}
         return tuple(
             LineSpeed(peer=peer, round_trip_s=line.round_trip_s, bytes_per_s=line.bytes_per_s, saturated=line.saturated)
@@ -155,7 +155,7 @@ class LinkHub:
             relayed = self._links[peer].relayed
             addresses = tuple(a for a in addresses if relayed and parse_relayed(a) is None)
         if not self._stopped and peer not in self._dials and (addresses or peer not in self._links):
-            dial = self._dials[peer] = _Dial()
+            dial = self._dials[peer] = _DialAttempt()
             self._spawn(self._dial(dial, peer, addresses), f"dial {peer}")
 
     def close(self, peer: PeerId, reason: str) -> None:
@@ -182,7 +182,7 @@ class LinkHub:
 
     # --- connecting ----------------------------------------------------------------------------------------
 
-    async def _dial(self, dial: _Dial, peer: PeerId, addresses: tuple[str, ...]) -> None:
+    async def _dial(self, dial: _DialAttempt, peer: PeerId, addresses: tuple[str, ...]) -> None:
         reasons: list[str] = []
         here = [address for address in addresses if not self.tunnels.is_elsewhere(address)]
         for address in sorted(here, key=self.tunnels.is_doubtful):
@@ -209,7 +209,7 @@ class LinkHub:
             if peer not in self._links:
                 self._events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
 
-    async def _open(self, dial: _Dial, peer: PeerId, address: str, channel: Any) -> Link | None:
+    async def _open(self, dial: _DialAttempt, peer: PeerId, address: str, channel: Any) -> Link | None:
         """The handshake of the connecting side; ``None`` if the attempt was superseded. Raises a :class:`DCNRError`."""
         nonce = secrets.token_hex(16)
         call = dial.call = channel.stream_stream(METHOD)()
@@ -246,7 +246,7 @@ class LinkHub:
         relayed = self._links.get(peer)
         if relayed is not None:
             relayed.end("a direct connection replaces the one through a relay", bye=False)
-        link = self._make(remote, nonce, call, _terms(hello, begun), dialled=True)
+        link = self._make(remote, nonce, call, _handshake(hello, begun), dialled=True)
         if self.security is not None:
             link.check = partial(self.security.check_member, address)
         through = parse_relayed(address)
@@ -280,7 +280,7 @@ class LinkHub:
         try:
             if self.security is not None:
                 self.security.admit(context, "Link")
-            hello, remote = await self._greeted(context)
+            hello, remote = await self._read_hello(context)
             if self.security is not None:
                 # It may have been excluded while we waited for its first frame.
                 self.security.check_client(self.security.caller(context), remote)
@@ -304,12 +304,12 @@ class LinkHub:
             older.end("the peer has opened a newer link", bye=False)
         begun = self._begun.get(remote.peer)
         first = self._hello(hello.nonce, remote.peer, begun)
-        link = self._make(remote, hello.nonce, context, _terms(hello, begun), dialled=False, first=first)
+        link = self._make(remote, hello.nonce, context, _handshake(hello, begun), dialled=False, first=first)
         if self.security is not None:
             link.check = partial(self.security.admit, context, "Link")
         # The last hop of a relayed connection begins on this machine.
         link.relayed = self.tunnels.attached > 0 and transport.is_local(context)
-        self._up(link, self._place_of(link, context))
+        self._up(link, self._address_of(link, context))
         _, writer = map(self._tasks.own, link.start())
         try:
             await link.over()
@@ -319,7 +319,7 @@ class LinkHub:
             # ended, which it does with this handler.
             link.end("the connection was lost", bye=False)
 
-    def _place_of(self, link: Link, context: Any) -> str:
+    def _address_of(self, link: Link, context: Any) -> str:
         """Returns the address of a peer that has connected to this one. In a community, only a confirmed address of a PNode counts."""
         remote = link.remote
         if self.security is None or remote.role == "orchestrator":
@@ -327,7 +327,7 @@ class LinkHub:
         confirmed = () if link.relayed else self.dial_back.confirmed(remote.peer, remote.addresses, context)
         return next((address for address in confirmed if "/" not in address), "")
 
-    async def _greeted(self, context: Any) -> tuple[link_pb2.Hello, Descriptor]:
+    async def _read_hello(self, context: Any) -> tuple[link_pb2.Hello, Descriptor]:
         """Read the peer's Hello. Raises :class:`ProtocolError` for other frames, and :class:`Refused` if it is for another peer."""
         reading = self._spawn(context.read(), "handshake")
         await asyncio.wait({reading}, timeout=self.limits.dial_timeout_s)
@@ -363,7 +363,7 @@ class LinkHub:
 
     # --- both ----------------------------------------------------------------------------------------------
 
-    def _hello(self, nonce: str, peer: PeerId, begun: Partial | None) -> bytes:
+    def _hello(self, nonce: str, peer: PeerId, begun: PartialTensor | None) -> bytes:
         hello = link_pb2.Hello(
             descriptor=to_proto(self.descriptor),
             nonce=nonce,
@@ -398,7 +398,14 @@ class LinkHub:
             link.end(f"the peer was started again (start {remote.incarnation.boot})", bye=False)
 
     def _make(
-        self, remote: Descriptor, nonce: str, stream: Any, terms: Terms, *, dialled: bool, first: bytes | None = None
+        self,
+        remote: Descriptor,
+        nonce: str,
+        stream: Any,
+        terms: Handshake,
+        *,
+        dialled: bool,
+        first: bytes | None = None,
     ) -> Link:
         return Link(
             remote=remote,
@@ -415,18 +422,18 @@ class LinkHub:
             allowance=self._allowance(),
         )
 
-    def _allowance(self) -> Allowance | None:
+    def _allowance(self) -> TokenBucket | None:
         """Returns the frame rate limit of a new link; ``None`` outside a community, where peers are trusted."""
         if self.security is None:
             return None
         now = asyncio.get_running_loop().time()
-        return Allowance(self.limits.frames_per_s, self.limits.frames_burst, now)
+        return TokenBucket(self.limits.frames_per_s, self.limits.frames_burst, now)
 
     def _up(self, link: Link, address: str) -> None:
         self._links[link.remote.peer] = link
         begun = self._begun.pop(link.remote.peer, None)
-        if begun is not None and begun.forgetting is not None:
-            begun.forgetting.cancel()
+        if begun is not None and begun.expiry is not None:
+            begun.expiry.cancel()
         self._previous[link.remote.peer] = link.nonce
         self._events.link_up(link.remote.peer, link.remote.incarnation, link.remote.role, address)
 
@@ -439,12 +446,12 @@ class LinkHub:
                 if link.begun is not None:
                     self._begun[link.remote.peer] = link.begun
                     loop = asyncio.get_running_loop()
-                    link.begun.forgetting = loop.call_later(
+                    link.begun.expiry = loop.call_later(
                         self.limits.begun_kept_s, self._forget, link.remote.peer, link.begun
                     )
                 self._events.link_down(link.remote.peer, reason)
 
-    def _forget(self, peer: PeerId, begun: Partial) -> None:
+    def _forget(self, peer: PeerId, begun: PartialTensor) -> None:
         """Drop a partly received tensor whose sender has not reconnected in time."""
         if self._begun.get(peer) is begun:
             del self._begun[peer]
@@ -460,9 +467,9 @@ def _parse_hello(data: bytes) -> link_pb2.Hello:
     return frame.hello
 
 
-def _terms(hello: link_pb2.Hello, here: Partial | None) -> Terms:
+def _handshake(hello: link_pb2.Hello, here: PartialTensor | None) -> Handshake:
     there = (hello.begun, hello.begun_bytes) if hello.HasField("begun") else None
-    return Terms(alive=hello.says_alive, bundles=hello.takes_bundles, here=here, there=there)
+    return Handshake(alive=hello.says_alive, bundles=hello.takes_bundles, here=here, there=there)
 
 
 async def _handshake_error(call: Any) -> DCNRError:

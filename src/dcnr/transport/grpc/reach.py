@@ -12,7 +12,14 @@ import psutil
 
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import PeerId
-from dcnr.membership.reachability import Answer, Findings, PortMapping, Verdict, choose_relays, judge
+from dcnr.membership.reachability import (
+    DialBackResult,
+    PortMapping,
+    ReachabilityFacts,
+    ReachabilityVerdict,
+    choose_relays,
+    judge,
+)
 from dcnr.transport.grpc.dial_back import ask
 from dcnr.transport.grpc.links import LinkHub
 
@@ -26,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Relay:
+class _RelayState:
     """State of this process's attachment to one relay, which is in use or was lost."""
 
     task: asyncio.Task[None] | None = None
@@ -49,7 +56,7 @@ class Reach:
         hub: LinkHub,
         server: str,
         orchestrators: Callable[[], Sequence[str]],
-        report: Callable[[Verdict], None],
+        report: Callable[[ReachabilityVerdict], None],
         announce: Callable[[], Awaitable[None]],
         map_port: MapPort | None = None,
         only_confirmed: bool,
@@ -63,13 +70,13 @@ class Reach:
         self._report = report
         self._announce = announce
         self._map_port = map_port
-        self._found = Findings(
+        self._facts = ReachabilityFacts(
             peer=hub.descriptor.peer,
             port=int(port),
             configured=hub.descriptor.addresses,
             only_confirmed=only_confirmed,
         )
-        self._relays: dict[str, _Relay] = {}
+        self._relays: dict[str, _RelayState] = {}
         self._names: dict[str, PeerId] = {}
         """Peer id of the orchestrator that has answered at each address."""
         self._lock = asyncio.Lock()
@@ -82,20 +89,20 @@ class Reach:
         """When the router is next asked for a port mapping, in seconds of the loop."""
         self._changed = asyncio.Event()
         """Set when a relay can be used or was lost."""
-        self._verdict: Verdict | None = None
+        self._verdict: ReachabilityVerdict | None = None
         self._announced: tuple[frozenset[str], tuple[str, ...]] | None = None
 
     async def ready(self, orchestrator: str) -> None:
         """Wait for the first reachability check, made with this orchestrator, which must know our addresses before it hands out work. A
         later call means that the orchestrator is back, and resets the backoff of relays."""
-        if self._found.answers:
+        if self._facts.answers:
             # It may be a relay, and other relays may have been away together with it.
             for relay in self._relays.values():
                 relay.retry_at, relay.pause_s = 0.0, self._limits.relay_retry_first_s
             self._changed.set()
             return
         async with self._lock:
-            if not self._found.answers:
+            if not self._facts.answers:
                 await self._check([orchestrator])
                 # Other orchestrators and the router are asked while this one already knows enough.
                 self._check_at = 0.0
@@ -117,7 +124,7 @@ class Reach:
                         await self._check(self._orchestrators())
                     else:
                         await self._use_relays()
-                    await self._tell()
+                    await self._publish()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._pause_s()):
                         await self._changed.wait()
@@ -135,32 +142,34 @@ class Reach:
     # --- direct connections --------------------------------------------------------------------------------
 
     async def _check(self, orchestrators: Sequence[str]) -> None:
-        found = self._found
-        ports = [found.port]
-        if found.mapping is not None and found.mapping.port not in (0, found.port):
-            ports.append(found.mapping.port)
-        found = await self._ask(found, orchestrators, ports)
-        near = next((answer.near for answer in found.behind_router if answer.near), "")
+        facts = self._facts
+        ports = [facts.port]
+        if facts.mapping is not None and facts.mapping.port not in (0, facts.port):
+            ports.append(facts.mapping.port)
+        facts = await self._ask(facts, orchestrators, ports)
+        near = next((answer.near for answer in facts.behind_router if answer.near), "")
         now = asyncio.get_running_loop().time()
         if self._map_port is not None and near and self._begun.is_set() and now >= self._map_at:
             self._map_at = now + self._limits.reach_interval_s
-            mapping = await self._map_port(near, found.port)
-            found = replace(found, mapping=mapping)
-            if mapping.port and not found.direct:
-                found = await self._ask(found, orchestrators, [mapping.port])
-        self._found = found
-        self._hub.tunnels.networks = found.networks
+            mapping = await self._map_port(near, facts.port)
+            facts = replace(facts, mapping=mapping)
+            if mapping.port and not facts.direct:
+                facts = await self._ask(facts, orchestrators, [mapping.port])
+        self._facts = facts
+        self._hub.tunnels.networks = facts.networks
         await self._use_relays()
 
-    async def _ask(self, found: Findings, orchestrators: Sequence[str], ports: Sequence[int]) -> Findings:
+    async def _ask(
+        self, facts: ReachabilityFacts, orchestrators: Sequence[str], ports: Sequence[int]
+    ) -> ReachabilityFacts:
         """Ask others to connect to these ports."""
         asked = orchestrators[: self._limits.reach_asked]
-        answers: list[Answer] = []
+        answers: list[DialBackResult] = []
         problem = "no orchestrator has answered yet"
-        attempts = (ask(self._hub.channels, address, found.peer, ports, self._limits) for address in asked)
+        attempts = (ask(self._hub.channels, address, facts.peer, ports, self._limits) for address in asked)
         again_s = self._limits.reach_look_s
         for address, result in zip(asked, await asyncio.gather(*attempts, return_exceptions=True), strict=True):
-            if isinstance(result, Answer):
+            if isinstance(result, DialBackResult):
                 answers.append(result)
                 self._names[address] = result.peer
                 if not result.seen:
@@ -173,52 +182,52 @@ class Reach:
                 again_s = self._limits.reach_interval_s
         self._check_at = asyncio.get_running_loop().time() + again_s
         # If nobody answers, nothing is known to have changed.
-        return replace(found, answers=tuple(answers) or found.answers, not_asked=problem)
+        return replace(facts, answers=tuple(answers) or facts.answers, not_asked=problem)
 
     # --- relays --------------------------------------------------------------------------------------------
 
     async def _use_relays(self) -> None:
         """Attach to as many relays as needed, and detach when others can connect directly."""
-        loop, found = asyncio.get_running_loop(), self._found
-        if not found.needs_relay:
+        loop, facts = asyncio.get_running_loop(), self._facts
+        if not facts.needs_relay:
             for relay in self._relays.values():
                 if relay.task is not None:
                     relay.task.cancel()
             self._relays.clear()
-        volunteers = {relay for answer in found.answers for relay in answer.relays}
-        while found.needs_relay:
+        volunteers = {relay for answer in facts.answers for relay in answer.relays}
+        while facts.needs_relay:
             used = [address for address, relay in self._relays.items() if relay.task is not None]
             # One address of each orchestrator: those with both versions of IP were asked twice.
-            one = {answer.peer: answer.by for answer in reversed(found.answers)}
+            one = {answer.peer: answer.by for answer in reversed(facts.answers)}
             orchestrators = (one | {self._names[a]: a for a in used if self._names.get(a) in one}).values()
             lost = [address for address, relay in self._relays.items() if relay.retry_at > loop.time()]
             missing = self._limits.relays - len(used)
-            for address in choose_relays(found.peer, volunteers, orchestrators, (*used, *lost), missing):
-                self._wait_at(address)
+            for address in choose_relays(facts.peer, volunteers, orchestrators, (*used, *lost), missing):
+                self._attach(address)
             if all(relay.ready for relay in self._relays.values() if relay.task is not None):
                 break
             self._changed.clear()
             await self._changed.wait()
         ready = {address for address, relay in self._relays.items() if relay.ready}
-        ranked = choose_relays(found.peer, ready & volunteers, ready, (), len(ready))
+        ranked = choose_relays(facts.peer, ready & volunteers, ready, (), len(ready))
         reasons = {address: relay.reason for address, relay in self._relays.items() if relay.task is None}
         names = {address: peer for address, peer in self._names.items() if address not in volunteers}
-        self._found = replace(found, relays=ranked, names=names, lost=reasons)
-        if found.refused:  # A direct route may become possible.
+        self._facts = replace(facts, relays=ranked, names=names, lost=reasons)
+        if facts.refused:  # A direct route may become possible.
             self._check_at = min(self._check_at, loop.time() + self._limits.reach_again_s)
 
-    def _wait_at(self, address: str) -> None:
-        relay = self._relays.setdefault(address, _Relay(pause_s=self._limits.relay_retry_first_s))
+    def _attach(self, address: str) -> None:
+        relay = self._relays.setdefault(address, _RelayState(pause_s=self._limits.relay_retry_first_s))
         if relay.task is None:
-            relay.task = asyncio.create_task(self._stay(address, relay), name=f"relay {address}")
+            relay.task = asyncio.create_task(self._stay_attached(address, relay), name=f"relay {address}")
 
-    async def _stay(self, address: str, relay: _Relay) -> None:
+    async def _stay_attached(self, address: str, relay: _RelayState) -> None:
         def ready() -> None:
             relay.ready, relay.pause_s = True, self._limits.relay_retry_first_s
             self._changed.set()
 
         try:
-            await self._hub.tunnels.attach(address, self._found.peer, self._server, ready)
+            await self._hub.tunnels.attach(address, self._facts.peer, self._server, ready)
             relay.reason = "it has ended the connection"
         except DCNRError as error:
             relay.reason = str(error)
@@ -230,17 +239,17 @@ class Reach:
     @property
     def _addresses(self) -> tuple[str, ...]:
         """The addresses to announce, the best first."""
-        return self._found.addresses[: self._limits.addresses_most]
+        return self._facts.addresses[: self._limits.addresses_most]
 
     @property
     def _known_relays(self) -> frozenset[str]:
         """Our relays that the orchestrators know. They ignore addresses at others, so a restarted one is told again when a relay is back."""
-        return frozenset(relay for answer in self._found.answers for relay in answer.relays) & set(self._found.relays)
+        return frozenset(relay for answer in self._facts.answers for relay in answer.relays) & set(self._facts.relays)
 
     # --- the result ----------------------------------------------------------------------------------------
 
-    async def _tell(self) -> None:
-        verdict, addresses = judge(self._found), self._addresses
+    async def _publish(self) -> None:
+        verdict, addresses = judge(self._facts), self._addresses
         if verdict != self._verdict:
             if self._verdict is None or verdict.state != self._verdict.state:
                 logger.info("%s: %s", verdict.state, verdict.reason)

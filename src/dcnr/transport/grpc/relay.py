@@ -24,7 +24,7 @@ from dcnr.ids import PeerId
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import parse
 from dcnr.transport.grpc.generated import relay_pb2
-from dcnr.transport.grpc.link import Pace
+from dcnr.transport.grpc.link import BandwidthLimits
 from dcnr.transport.grpc.transport import BROKEN
 
 if TYPE_CHECKING:
@@ -37,14 +37,14 @@ JOINED = relay_pb2.RelayedBytes().SerializeToString()
 logger = logging.getLogger(__name__)
 
 
-def _not_yet(_context: Any, _call: str) -> None: ...
+def _admit_later(_context: Any, _call: str) -> None: ...
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Attached:
     """A peer that waits here for connections."""
 
-    news: asyncio.Queue[str | None] = field(default_factory=asyncio.Queue)
+    new_connections: asyncio.Queue[str | None] = field(default_factory=asyncio.Queue)
     """Ids of new connections; ``None`` ends the call."""
     pacer: Pacer
     callers: Counter[PeerId] = field(default_factory=Counter)
@@ -52,7 +52,7 @@ class _Attached:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Connection:
+class _RelayedConnection:
     pacer: Pacer
     accepted: asyncio.Future[Any] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     """The context of the call that accepts it."""
@@ -64,13 +64,13 @@ class _Connection:
 class Relay:
     """The gRPC service ``Relay``. Relayed bytes count towards ``pace``, the bandwidth limits of this process."""
 
-    def __init__(self, limits: Limits, pace: Pace | None = None) -> None:
+    def __init__(self, limits: Limits, pace: BandwidthLimits | None = None) -> None:
         self._limits = limits
-        self._pace = pace or Pace()
+        self._pace = pace or BandwidthLimits()
         self._attached: dict[PeerId, _Attached] = {}
-        self._waiting: dict[str, _Connection] = {}
+        self._waiting: dict[str, _RelayedConnection] = {}
         """Connections that the attached peer has not accepted yet."""
-        self._open: set[_Connection] = set()
+        self._open: set[_RelayedConnection] = set()
         self._tasks = transport.Tasks()
 
     def handler(self, admit: status.Admit, security: Security | None) -> Any:
@@ -85,12 +85,12 @@ class Relay:
 
         def stream(call: str, work: Callable[[str, Any], Awaitable[None]]) -> Any:
             async def handler(_requests: Any, context: Any) -> None:
-                to = await self._named(context)
+                to = await self._read_target(context)
                 # Not before the caller has written its message: it would see the error of that instead of the reason.
                 admit(context, call)
                 await work(to, context)
 
-            return grpc.stream_stream_rpc_method_handler(status.guarded(handler, _not_yet, call))
+            return grpc.stream_stream_rpc_method_handler(status.guarded(handler, _admit_later, call))
 
         # Without serializers the handlers receive bytes, which are sent on without a copy.
         return grpc.method_handlers_generic_handler(
@@ -105,7 +105,7 @@ class Relay:
     def close(self) -> None:
         """End all calls, which would otherwise delay the end of the server."""
         for attached in self._attached.values():
-            attached.news.put_nowait(None)
+            attached.new_connections.put_nowait(None)
         for connection in self._open:
             connection.over.set()
 
@@ -116,7 +116,7 @@ class Relay:
         if older is None and len(self._attached) >= self._limits.relay_peers:
             raise NoCapacity(f"this relay already serves {len(self._attached)} peers, which is its limit")
         if older is not None:
-            older.news.put_nowait(None)
+            older.new_connections.put_nowait(None)
         attached = self._attached[peer] = _Attached(pacer=Pacer(self._limits.relay_bytes_per_s))
         logger.info("peer %s can be reached through this relay", peer)
         try:
@@ -125,7 +125,7 @@ class Relay:
                 await context.write(relay_pb2.RelayedConnection(id=id).SerializeToString())
                 try:
                     async with asyncio.timeout(self._limits.relay_silence_s / 3):
-                        id = await attached.news.get()
+                        id = await attached.new_connections.get()
                 except TimeoutError:
                     id = ""
         finally:
@@ -142,12 +142,12 @@ class Relay:
             raise NoCapacity(f"peer {peer} already has {connections} connections through this relay, its limit")
         if caller and of_caller >= self._limits.relay_connections_of_one:
             raise NoCapacity(f"you already have {of_caller} connections to peer {peer} through this relay, your limit")
-        if attached.news.qsize() >= self._limits.relay_connections:
+        if attached.new_connections.qsize() >= self._limits.relay_connections:
             raise NoCapacity(f"peer {peer} is connected to this relay, but does not look at new connections")
         id = secrets.token_hex(16)
-        connection = self._waiting[id] = _Connection(pacer=attached.pacer)
+        connection = self._waiting[id] = _RelayedConnection(pacer=attached.pacer)
         attached.callers[caller] += 1
-        attached.news.put_nowait(id)
+        attached.new_connections.put_nowait(id)
         try:
             async with asyncio.timeout(self._limits.dial_timeout_s):
                 other = await connection.accepted
@@ -172,7 +172,7 @@ class Relay:
         finally:
             connection.over.set()
 
-    async def _named(self, context: Any) -> str:
+    async def _read_target(self, context: Any) -> str:
         """Returns the target in the first message of a call: a peer id or a connection id."""
         reading = self._tasks.own(asyncio.create_task(context.read()))
         await asyncio.wait({reading}, timeout=self._limits.dial_timeout_s)
@@ -181,7 +181,7 @@ class Relay:
         to: str = parse(relay_pb2.RelayedBytes, reading.result()).to
         return to
 
-    async def _join(self, connection: _Connection, one: Any, other: Any) -> None:
+    async def _join(self, connection: _RelayedConnection, one: Any, other: Any) -> None:
         """Copy both ways until either end is gone or the connection is idle, which it never is while both ends send pings."""
         try:
             await one.write(JOINED)
@@ -200,7 +200,7 @@ class Relay:
         finally:
             self._open.discard(connection)
 
-    async def _copy(self, connection: _Connection, source: Any, target: Any) -> None:
+    async def _copy(self, connection: _RelayedConnection, source: Any, target: Any) -> None:
         """Copy one direction until the calls have ended: a read must not be canceled (:func:`~dcnr.transport.grpc.transport.read`)."""
         try:
             while (data := await source.read()) is not transport.EOF:

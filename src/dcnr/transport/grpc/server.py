@@ -24,7 +24,7 @@ from dcnr.config import Limits
 from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
 from dcnr.machine import Instant
 from dcnr.membership.community import NO_COMMUNITY
-from dcnr.membership.connection import Pieces
+from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.protocol.messages import Refusal, Register
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
@@ -37,7 +37,7 @@ from dcnr.transport.grpc.links import LinkHub, check_versions
 from dcnr.transport.grpc.relay import SERVICE as RELAY
 from dcnr.transport.grpc.relay import Relay
 from dcnr.transport.grpc.uplink import Uplink
-from dcnr.transport.grpc.uploads import Receiver
+from dcnr.transport.grpc.uploads import UploadReceiver
 
 if TYPE_CHECKING:
     from dcnr.transport.grpc.credentials import Security
@@ -491,7 +491,7 @@ def _object_methods(
                 for piece in _pieces(memoryview(chunk), pieces):
                     yield services_pb2.DataChunk(data=piece)
 
-    receiver = Receiver(data, limits, check, patient=uplink is not None)
+    receiver = UploadReceiver(data, limits, check, patient=uplink is not None)
     methods: dict[str, Callable[..., Any]] = {
         "PutObject": put_object,
         "SendObject": receiver.serve,
@@ -519,11 +519,11 @@ async def _read_rest(chunks: AsyncIterator[bytes]) -> None:
         pass
 
 
-def _new_pieces(limits: Limits) -> Pieces:
-    return Pieces(limits, Instant(asyncio.get_running_loop().time()))
+def _new_pieces(limits: Limits) -> PieceSizer:
+    return PieceSizer(limits, Instant(asyncio.get_running_loop().time()))
 
 
-def _pieces(content: memoryview, pieces: Pieces) -> Iterator[bytes]:
+def _pieces(content: memoryview, pieces: PieceSizer) -> Iterator[bytes]:
     """Split ``content`` into at least one piece, sizing each only when it is about to be sent."""
     loop = asyncio.get_running_loop()
     start = 0

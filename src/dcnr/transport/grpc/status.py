@@ -42,16 +42,16 @@ _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
 
 def error_class(kind: str) -> type[DCNRError]:
     """The error class with this name; :class:`Refused` if this version does not have it."""
-    found = getattr(errors, kind, None)
-    return found if isinstance(found, type) and issubclass(found, DCNRError) else Refused
+    error_type = getattr(errors, kind, None)
+    return error_type if isinstance(error_type, type) and issubclass(error_type, DCNRError) else Refused
 
 
 def make_error(kind: str, reason: str) -> DCNRError:
     """Rebuild the exception that a peer has sent as class name and text."""
-    found = error_class(kind)
-    if issubclass(found, InvalidNetwork):
-        return found(reason.split("\n"))
-    return found(reason)
+    error_type = error_class(kind)
+    if issubclass(error_type, InvalidNetwork):
+        return error_type(reason.split("\n"))
+    return error_type(reason)
 
 
 async def abort(context: Any, error: DCNRError) -> NoReturn:

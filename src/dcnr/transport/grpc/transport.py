@@ -130,17 +130,17 @@ def caller_address(context: Any) -> ipaddress.IPv4Address | ipaddress.IPv6Addres
     """The IP address from which a call came. gRPC writes ``ipv4:127.0.0.1:5``, ``ipv6:[::1]:5`` or ``ipv6:%5B::1%5D:5``."""
     host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
     try:
-        found = ipaddress.ip_address(host.strip("[]"))
+        address = ipaddress.ip_address(host.strip("[]"))
     except ValueError:
         return None
     # A dual-stack socket shows IPv4 callers as IPv4-mapped addresses.
-    return getattr(found, "ipv4_mapped", None) or found
+    return getattr(address, "ipv4_mapped", None) or address
 
 
 def is_local(context: Any) -> bool:
     """Whether a call came from a loopback address."""
-    found = caller_address(context)
-    return found is not None and found.is_loopback
+    address = caller_address(context)
+    return address is not None and address.is_loopback
 
 
 def server_options(limits: Limits) -> list[tuple[str, int]]:

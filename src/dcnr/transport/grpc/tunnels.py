@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Stream:
+class _RelayStream:
     """One end of a relayed connection, with a channel of its own."""
 
     channel: Any
@@ -53,7 +53,7 @@ class _Socket:
 
     target: str
     server: asyncio.Server
-    ready: deque[_Stream] = field(default_factory=deque)
+    ready: deque[_RelayStream] = field(default_factory=deque)
     """Connections through the relay that gRPC has not used yet."""
     open: int = 0
     used_at: float = 0.0
@@ -68,7 +68,7 @@ class Tunnels:
         self._limits = limits
         self.folder: Path | None = None
         """Folder for the local Unix sockets. ``None``: a temporary one, which stays behind if the process is killed."""
-        self._place = ""
+        self._folder_path = ""
         """Path of the socket folder as it is written in addresses; empty before the first socket."""
         self._opened: int | None = None
         self._made = 0
@@ -110,12 +110,12 @@ class Tunnels:
             return address
         stream = await self._stream("Connect", *relayed)
         await self._forget_unused()
-        found = self._sockets.get(address)
-        if found is None:
-            found = self._sockets[address] = await self._listen(address)
-        found.ready.append(stream)
-        found.used_at = asyncio.get_running_loop().time()
-        return found.target
+        local = self._sockets.get(address)
+        if local is None:
+            local = self._sockets[address] = await self._listen(address)
+        local.ready.append(stream)
+        local.used_at = asyncio.get_running_loop().time()
+        return local.target
 
     def is_elsewhere(self, address: str) -> bool:
         """Whether an address is one in a local network to which this process does not belong."""
@@ -163,7 +163,7 @@ class Tunnels:
         self._made += 1
         if hasattr(asyncio, "start_unix_server"):
             with contextlib.suppress(OSError):  # Some file systems have no sockets.
-                path = f"{self._place or self._open_folder()}/{self._made}"
+                path = f"{self._folder_path or self._open_folder()}/{self._made}"
                 server = await asyncio.start_unix_server(connected, path, limit=size)
                 return _Socket(target=f"unix:{path}", server=server)
         server = await asyncio.start_server(connected, "127.0.0.1", 0, limit=size)
@@ -173,34 +173,34 @@ class Tunnels:
         """Make the folder for local sockets. Returns a path of it that gRPC and the system take."""
         self.folder = (self.folder or Path(tempfile.mkdtemp(prefix="dcnr-"))).absolute()
         self.folder.mkdir(mode=0o700, exist_ok=True)
-        self._place = str(self.folder)
-        if not _PLAIN.fullmatch(self._place):
+        self._folder_path = str(self.folder)
+        if not _PLAIN.fullmatch(self._folder_path):
             # Linux also has this path to every open folder. Elsewhere it does not exist, and the socket gets a port.
             self._opened = os.open(self.folder, os.O_RDONLY)
-            self._place = f"/proc/self/fd/{self._opened}"
-        return self._place
+            self._folder_path = f"/proc/self/fd/{self._opened}"
+        return self._folder_path
 
     async def _connected(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Tunnel a connection that gRPC has made to the local socket of ``address``: the first one, or a reconnect."""
-        found = self._sockets[address]
-        found.open += 1
+        local = self._sockets[address]
+        local.open += 1
         try:
             relayed = parse_relayed(address)
             assert relayed is not None
-            stream = await self._unused(found) or await self._stream("Connect", *relayed)
+            stream = await self._unused(local) or await self._stream("Connect", *relayed)
             await self._join(stream, reader, writer)
         except DCNRError as error:
             logger.info("%s", error)
         finally:
             writer.close()
-            found.open -= 1
-            found.used_at = asyncio.get_running_loop().time()
+            local.open -= 1
+            local.used_at = asyncio.get_running_loop().time()
 
-    async def _unused(self, found: _Socket) -> _Stream | None:
+    async def _unused(self, local: _Socket) -> _RelayStream | None:
         """Take the relayed connection that was opened a moment ago, if any. Older unused ones are closed: the relay may have ended them."""
         now = asyncio.get_running_loop().time()
-        while found.ready:
-            stream = found.ready.popleft()
+        while local.ready:
+            stream = local.ready.popleft()
             if now - stream.opened_at < self._limits.dial_timeout_s:
                 return stream
             await stream.close()
@@ -209,15 +209,15 @@ class Tunnels:
     async def _forget_unused(self) -> None:
         """Close the sockets of peers that were not used for longer than any channel is kept."""
         now = asyncio.get_running_loop().time()
-        for address, found in list(self._sockets.items()):
-            if not found.open and now - found.used_at > 2 * self._limits.channel_idle_s:
+        for address, local in list(self._sockets.items()):
+            if not local.open and now - local.used_at > 2 * self._limits.channel_idle_s:
                 await self._forget(address)
 
     async def _forget(self, address: str) -> None:
-        found = self._sockets.pop(address)
-        found.server.close()
-        while found.ready:
-            await found.ready.popleft().close()
+        local = self._sockets.pop(address)
+        local.server.close()
+        while local.ready:
+            await local.ready.popleft().close()
 
     # --- the end that is connected to ----------------------------------------------------------------------
 
@@ -231,10 +231,10 @@ class Tunnels:
         timer = asyncio.get_running_loop().call_later(self._limits.dial_timeout_s, call.cancel)
         attached = False
         try:
-            while (news := await transport.read(call)) is not transport.EOF:
+            while (message := await transport.read(call)) is not transport.EOF:
                 timer.cancel()
                 timer = asyncio.get_running_loop().call_later(self._limits.relay_silence_s, call.cancel)
-                id = parse(relay_pb2.RelayedConnection, news).id
+                id = parse(relay_pb2.RelayedConnection, message).id
                 if id:
                     self._tasks.own(asyncio.create_task(self._accept(relay, id, server), name="tunnel"))
                 elif not attached:
@@ -242,7 +242,7 @@ class Tunnels:
                     self.attached += 1
                     ready()
         except BROKEN as error:
-            raise _explained(relay, error) from error
+            raise _translated(relay, error) from error
         except asyncio.CancelledError:
             if transport.cancelled_from_outside():
                 raise
@@ -273,7 +273,7 @@ class Tunnels:
     async def _open_channel(self, relay: str) -> Any:
         return await self._channels.open_channel(relay, transport.message_bytes(self._limits))
 
-    async def _stream(self, method: str, relay: str, to: str) -> _Stream:
+    async def _stream(self, method: str, relay: str, to: str) -> _RelayStream:
         """Open a connection through a relay, and wait until the other end has joined. Raises :class:`DCNRError`."""
         if ":" not in relay:
             relay = self.orchestrator(PeerId(relay))
@@ -285,7 +285,7 @@ class Tunnels:
         timer = asyncio.get_running_loop().call_later(2 * self._limits.dial_timeout_s, call.cancel)
         # If a call is cancelled before it has started, a write never returns, but a read does.
         writing = asyncio.ensure_future(call.write(relay_pb2.RelayedBytes(to=to).SerializeToString()))
-        stream = _Stream(channel=channel, call=call, opened_at=asyncio.get_running_loop().time())
+        stream = _RelayStream(channel=channel, call=call, opened_at=asyncio.get_running_loop().time())
         joined = False
         try:
             joined = await transport.read(call) is not transport.EOF
@@ -293,7 +293,7 @@ class Tunnels:
                 raise Unreachable(f"relay {relay} has ended the connection")
             return stream
         except BROKEN as error:
-            raise _explained(relay, error) from error
+            raise _translated(relay, error) from error
         except asyncio.CancelledError:
             if transport.cancelled_from_outside():
                 raise
@@ -306,7 +306,7 @@ class Tunnels:
                 writing.cancel()
             await asyncio.gather(writing, return_exceptions=True)
 
-    async def _join(self, stream: _Stream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _join(self, stream: _RelayStream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Copy bytes between a socket and a relay until either is closed. What has arrived is still delivered."""
         up = asyncio.create_task(self._send(stream.call, reader), name="tunnel")
         down = asyncio.create_task(self._receive(stream.call, writer), name="tunnel")
@@ -334,7 +334,7 @@ class Tunnels:
                 await writer.drain()
 
 
-def _explained(relay: str, error: BaseException) -> DCNRError:
+def _translated(relay: str, error: BaseException) -> DCNRError:
     if isinstance(error, grpc.aio.AioRpcError):
         if error.code() is grpc.StatusCode.UNIMPLEMENTED:
             return Refused(f"{relay} is not a relay")

@@ -11,7 +11,7 @@ from collections import Counter
 
 from dcnr.config import Limits
 from dcnr.machine import Instant
-from dcnr.membership.connection import Line
+from dcnr.membership.connection import ConnectionState
 
 
 def _now() -> Instant:
@@ -23,10 +23,10 @@ class Uplink:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.line = Line(limits, Instant(0.0), answers=True)
+        self.line = ConnectionState(limits, Instant(0.0), peer_acks=True)
         self._before = self.line
         """The estimate from before the last idle pause, or an earlier one that saturated the uplink."""
-        self._held: Counter[Transit] = Counter()
+        self._in_flight: Counter[ConnectionWindow] = Counter()
         """Bytes in flight, by connection."""
         self._arrived = 0
         self._used_at = Instant(0.0)
@@ -34,17 +34,17 @@ class Uplink:
         self._changed = asyncio.Event()
 
     @property
-    def measured(self) -> Line:
+    def measured(self) -> ConnectionState:
         """The best estimate of the uplink's speed: the current one, unless only the previous one saturated the uplink."""
         return self._before if self._before.saturated and not self.line.saturated else self.line
 
     def wake(self) -> None:
         """Restart the measurement after an idle pause, because the receivers may be others. Call it before sizing a piece."""
-        if not self._held and _now() - self._used_at > self._limits.uplink_pause_s:
+        if not self._in_flight and _now() - self._used_at > self._limits.uplink_pause_s:
             self._before, self._arrived, self._used_at = self.measured, 0, _now()
-            self.line = Line(self._limits, _now(), answers=True)
+            self.line = ConnectionState(self._limits, _now(), peer_acks=True)
 
-    async def begin(self, transit: Transit, size: int, *, last: bool) -> None:
+    async def begin(self, window: ConnectionWindow, size: int, *, last: bool) -> None:
         """Wait until the shared window has room, and count ``size`` bytes of a connection as in flight."""
         async with self._turn:
             while not self.line.has_room():
@@ -53,19 +53,19 @@ class Uplink:
                     async with asyncio.timeout(self._limits.uplink_pause_s):
                         await self._changed.wait()
                 except TimeoutError:  # Receivers that are silent must not stop the others.
-                    self.line.lost(self._held.total())
-                    self._held.clear()
-            self._held[transit] += size
+                    self.line.lost(self._in_flight.total())
+                    self._in_flight.clear()
+            self._in_flight[window] += size
             self.line.sent(_now(), size, ask=not last)
 
-    def ended(self, transit: Transit, size: int, *, arrived: bool) -> None:
+    def ended(self, window: ConnectionWindow, size: int, *, arrived: bool) -> None:
         """Record that ``size`` bytes of a connection are no longer in flight: they have arrived or are lost."""
-        size = min(size, self._held[transit])
+        size = min(size, self._in_flight[window])
         if size <= 0:
             return
-        self._held[transit] -= size
-        if not self._held[transit]:
-            del self._held[transit]
+        self._in_flight[window] -= size
+        if not self._in_flight[window]:
+            del self._in_flight[window]
         self._used_at = _now()
         if arrived:
             self._arrived += size
@@ -75,11 +75,11 @@ class Uplink:
         self._changed.set()
 
 
-class Transit:
+class ConnectionWindow:
     """The send window of all transfers on one connection, whose speed it remembers. ``uplink``: the window shared with other connections."""
 
     def __init__(self, limits: Limits, uplink: Uplink | None = None) -> None:
-        self._line = Line(limits, _now(), answers=True)
+        self._line = ConnectionState(limits, _now(), peer_acks=True)
         self._most_bytes = limits.object_chunk_bytes
         self._uplink = uplink
         self._arrived = 0

@@ -18,20 +18,20 @@ from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.machine import Instant
-from dcnr.membership.connection import Line
+from dcnr.membership.connection import ConnectionState
 from dcnr.runtime.ports import Content, ObjectService
 from dcnr.transport.grpc import status, transport
-from dcnr.transport.grpc.call_monitor import Watch
+from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.progress import Progress
 from dcnr.transport.grpc.transport import BROKEN
-from dcnr.transport.grpc.uplink import Transit
+from dcnr.transport.grpc.uplink import ConnectionWindow
 
 # --- the sender --------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True, kw_only=True)
-class Upload:
+class OutgoingObject:
     """An object to send, and what the receiver has reported."""
 
     key: str
@@ -49,22 +49,24 @@ async def read(data: Content, start: int, size: int) -> bytes:
     return data[part] if isinstance(data, bytes) else await asyncio.to_thread(data.__getitem__, part)
 
 
-async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: Watch, transit: Transit) -> None:
-    """Send the bytes that the receiver does not have yet, and end ``call``. ``watch`` and ``transit`` are those of its connection. Raises
+async def send(
+    call: Any, upload: OutgoingObject, limits: Limits, pacer: Pacer, monitor: CallMonitor, window: ConnectionWindow
+) -> None:
+    """Send the bytes that the receiver does not have yet, and end ``call``. ``monitor`` and ``window`` are those of its connection. Raises
     the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
     loop = asyncio.get_running_loop()
-    line = Line(limits, Instant(loop.time()), answers=True)
+    line = ConnectionState(limits, Instant(loop.time()), peer_acks=True)
     begun = asyncio.Event()
     sent = arrived = 0  # Bytes that the receiver will have and has, those from before this call included.
     silent = ""
-    looking: asyncio.TimerHandle | None = None
+    timer: asyncio.TimerHandle | None = None
 
-    def look() -> None:
-        nonlocal silent, looking
-        silent = line.look(Instant(loop.time()))[1]
+    def tick() -> None:
+        nonlocal silent, timer
+        silent = line.tick(Instant(loop.time()))[1]
         if silent:
             call.cancel()
-        looking = loop.call_later(limits.heartbeat_interval_s, look)
+        timer = loop.call_later(limits.heartbeat_interval_s, tick)
 
     async def write() -> None:
         size = len(upload.data)
@@ -73,15 +75,15 @@ async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: W
         await call.write(first)
         await begun.wait()
         while sent < size:
-            piece = await read(upload.data, sent, min(transit.piece_bytes(), pacer.piece_bytes))
+            piece = await read(upload.data, sent, min(window.piece_bytes(), pacer.piece_bytes))
             await pacer.take(len(piece))
             last = sent + len(piece) == size
-            await transit.begin(len(piece), last=last)
+            await window.begin(len(piece), last=last)
             sent += len(piece)
             upload.all_sent |= last
             await call.write(services_pb2.PutChunk(data=piece, answer=not last))
 
-    look()
+    tick()
 
     def failure() -> BaseException | None:
         """Why the object could not be written, if that is not the fault of the connection."""
@@ -92,21 +94,21 @@ async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: W
     writing = asyncio.create_task(write(), name=f"upload {upload.key}")
     writing.add_done_callback(lambda _: call.cancel() if failure() is not None else None)
     try:
-        with watch.hears_for(line):
+        with monitor.covering(line):
             while (answer := await transport.read(call)) is not transport.EOF:
-                watch.heard()
+                monitor.heard()
                 if answer.error:
                     upload.progress.lost()
                     raise status.make_error(answer.error, answer.reason)
                 if answer.stored:
-                    transit.arrived(sent - arrived)
+                    window.arrived(sent - arrived)
                     arrived = sent
                     return
                 if answer.later:
                     continue
                 upload.progress.reached(answer.read_bytes)
                 if begun.is_set():
-                    transit.arrived(answer.read_bytes - arrived)
+                    window.arrived(answer.read_bytes - arrived)
                 else:
                     sent = answer.read_bytes
                     begun.set()
@@ -119,18 +121,18 @@ async def send(call: Any, upload: Upload, limits: Limits, pacer: Pacer, watch: W
             raise failed from None
         raise Unreachable(f"{upload.key}: {silent or 'the call was cancelled'}") from None
     finally:
-        if looking is not None:
-            looking.cancel()
+        if timer is not None:
+            timer.cancel()
         call.cancel()
         writing.cancel()
-        transit.lost(sent - arrived)
+        window.lost(sent - arrived)
         await asyncio.gather(writing, return_exceptions=True)
 
 
 # --- the receiver ------------------------------------------------------------------------------------------
 
 
-class _Arriving:
+class _IncomingObject:
     """An upload that is being received, over one or several calls."""
 
     def __init__(self, data: ObjectService, first: Any) -> None:
@@ -139,10 +141,10 @@ class _Arriving:
         self.changed = asyncio.Event()
         """Set when a progress report is due."""
         self.call: Any = None
-        self.forgetting: asyncio.TimerHandle | None = None
+        self.expiry: asyncio.TimerHandle | None = None
         """Timer that drops the upload; it runs while no call continues it."""
-        self._came = asyncio.Event()
-        self.wanted = asyncio.Event()
+        self._call_attached = asyncio.Event()
+        self.reading_began = asyncio.Event()
         """Set when the store starts reading the bytes, or the outcome is known: the object may already exist."""
         self.idle = asyncio.Event()
         """Set while no call is being read."""
@@ -158,18 +160,18 @@ class _Arriving:
     def _ended(self, work: asyncio.Task[None]) -> None:
         if not work.cancelled():
             work.exception()  # There may be no call left that asks for it.
-        self.wanted.set()
+        self.reading_began.set()
         self.changed.set()
 
-    async def go_on(self, call: Any) -> None:
+    async def resume(self, call: Any) -> None:
         """Resume the upload with ``call``. An older call whose connection broke unnoticed is ended first."""
         self.call = call
-        if self.forgetting is not None:
-            self.forgetting.cancel()
+        if self.expiry is not None:
+            self.expiry.cancel()
         self.changed.set()
         await self.idle.wait()
         if self.call is call:
-            self._came.set()
+            self._call_attached.set()
 
     def leave(self, call: Any) -> None:
         """Detach ``call``, which has ended, from the upload."""
@@ -181,10 +183,10 @@ class _Arriving:
             await data.put_object(self.key, self.token, chunks)
 
     async def _chunks(self) -> AsyncGenerator[bytes, None]:
-        self.wanted.set()
+        self.reading_began.set()
         while self.read_bytes < self.size:
-            await self._came.wait()
-            self._came.clear()
+            await self._call_attached.wait()
+            self._call_attached.clear()
             call = self.call
             if call is None:
                 continue
@@ -219,7 +221,7 @@ class _Arriving:
             yield chunk.data
 
 
-class Receiver:
+class UploadReceiver:
     """Receives the resumable uploads of one server."""
 
     def __init__(
@@ -236,7 +238,7 @@ class Receiver:
         self._data = data
         self._check = check
         self._limits = limits
-        self._arriving: dict[str, _Arriving] = {}
+        self._arriving: dict[str, _IncomingObject] = {}
 
     async def serve(self, _requests: Any, context: Any) -> None:
         """The handler of ``Data.SendObject``."""
@@ -250,9 +252,9 @@ class Receiver:
             await self._end(context, error)
             return
         try:
-            await arriving.go_on(context)
+            await arriving.resume(context)
             # The object may exist already, or have to wait for others. The first answer without ``later`` asks for the bytes.
-            while not await self._waited_for(arriving.wanted):
+            while not await self._waited_for(arriving.reading_began):
                 if arriving.call is not context:
                     return
                 await context.write(services_pb2.ObjectProgress(later=True))
@@ -280,7 +282,7 @@ class Receiver:
                 await event.wait()
         return event.is_set()
 
-    def _find(self, first: Any) -> _Arriving:
+    def _find(self, first: Any) -> _IncomingObject:
         """The upload that a call starts or continues."""
         if not first.key or not first.upload:
             raise WireError("an upload begins with its key and its name")
@@ -288,7 +290,7 @@ class Receiver:
             raise WireError(f"{first.key}: {first.size} bytes announced, at most {self._limits.object_bytes} are taken")
         known = self._arriving.get(first.upload)
         if known is None:
-            known = self._arriving[first.upload] = _Arriving(self._data, first)
+            known = self._arriving[first.upload] = _IncomingObject(self._data, first)
         elif (known.key, known.token, known.size) != (first.key, first.token, first.size):
             raise Refused(f"{first.key}: another upload uses this name")
         return known
@@ -302,19 +304,19 @@ class Receiver:
         rest = asyncio.create_task(_read_rest(context), name="rest of an upload")
         await asyncio.wait({rest}, timeout=self._limits.link_flush_s)
 
-    def _forget_later(self, name: str, arriving: _Arriving) -> None:
-        if arriving.forgetting is not None:
-            arriving.forgetting.cancel()
+    def _forget_later(self, name: str, arriving: _IncomingObject) -> None:
+        if arriving.expiry is not None:
+            arriving.expiry.cancel()
         loop = asyncio.get_running_loop()
         long = self._patient and arriving.interrupted
         kept_s = self._limits.interrupted_kept_s if long else self._limits.begun_kept_s
-        arriving.forgetting = loop.call_later(kept_s, self._forget, name, arriving)
+        arriving.expiry = loop.call_later(kept_s, self._forget, name, arriving)
         if long:
             waiting = [(other, one) for other, one in self._arriving.items() if one.interrupted]
             for other, one in waiting[: -self._limits.interrupted_most]:
                 self._forget(other, one)
 
-    def _forget(self, name: str, arriving: _Arriving) -> None:
+    def _forget(self, name: str, arriving: _IncomingObject) -> None:
         """Drop an upload that no call has continued. A complete object is stored first."""
         if arriving.read_bytes == arriving.size and not arriving.work.done():
             self._forget_later(name, arriving)
