@@ -303,7 +303,7 @@ def test_dropout_changes_training_elsewhere(folder):
     found = read_pretrained(folder)
     assert found.ignored == ()
     assert found.remarks == (
-        "neither texts nor training use dropout, so these fields have no effect: attention_dropout, resid_pdrop",
+        "neither inference nor training use dropout, so these fields have no effect: attention_dropout, resid_pdrop",
     )
 
 

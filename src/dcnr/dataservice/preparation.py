@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import ChainMap
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -54,26 +55,10 @@ def with_validation(train: PreparedDataset, validation: PreparedDataset) -> Prep
     return PreparedDataset(
         id=manifest.id,
         manifest=manifest.to_bytes(),
-        # The last mapping has the tokenizer to which the manifest refers.
-        objects=_LazyUnion(validation.objects, train.objects),
+        # Lazy, because the objects may be larger than memory. The first mapping has the tokenizer to which the manifest refers.
+        objects=ChainMap(train.objects, validation.objects),  # type: ignore[arg-type]
         understood=understood,
     )
-
-
-class _LazyUnion(Mapping[str, bytes]):
-    """Union of mappings that reads values lazily, because a dataset's objects may be larger than memory."""
-
-    def __init__(self, *parts: Mapping[str, bytes]) -> None:
-        self._parts = {key: part for part in parts for key in part}
-
-    def __getitem__(self, key: str) -> bytes:
-        return self._parts[key][key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._parts)
-
-    def __len__(self) -> int:
-        return len(self._parts)
 
 
 def check_split(split: float) -> None:
@@ -82,16 +67,18 @@ def check_split(split: float) -> None:
 
 
 def held_out(contents: Iterable[bytes | memoryview], split: float, count: int) -> NDArray[np.bool_]:
-    """Returns the validation mask: about ``split`` of ``contents``, by lowest hash. Equal ones stay together; different ones fill both
-    sides."""
+    """Returns the validation mask: about ``split`` of ``contents``, by lowest hash, so that equal ones are in the same split.
+
+    Neither split is empty if there are different contents.
+    """
     hashes = np.fromiter(
         (int.from_bytes(hashlib.sha256(content).digest()[:4], "big") for content in contents), np.uint32, count
     )
     values, counts = np.unique(hashes, return_counts=True)
-    wanted = split * count
+    target = split * count
     # A value that alone occurs more often than the whole validation split should have is never held out.
-    fits = counts <= max(wanted, counts.min())
-    last = values[fits][np.abs(np.cumsum(counts[fits]) - wanted).argmin()]
+    fits = counts <= max(target, counts.min())
+    last = values[fits][np.abs(np.cumsum(counts[fits]) - target).argmin()]
     chosen: NDArray[np.bool_] = (hashes <= last) & ~np.isin(hashes, values[~fits])
     return chosen if not chosen.all() else hashes != values[-1]
 

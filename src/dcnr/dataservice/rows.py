@@ -68,12 +68,12 @@ class RowReader:
             return [
                 _column_data(name, np.ascontiguousarray(sides[columns[name].name], dtype="<i8")) for name in ref.columns
             ]
-        answers: list[ColumnData] = []
+        result: list[ColumnData] = []
         for name in ref.columns:
             place = manifest.stored.index(columns[name])
-            found = await _read(read, columns[name], split.shards[place], list(ref.rows), 1)
-            answers.append(_column_data(name, found.reshape(len(ref.rows), *columns[name].shape)))
-        return answers
+            values = await _read(read, columns[name], split.shards[place], list(ref.rows), 1)
+            result.append(_column_data(name, values.reshape(len(ref.rows), *columns[name].shape)))
+        return result
 
     async def probe(self, manifest: Manifest) -> None:
         """Test-read the first shard, and some rows of a remote table's other columns. Transient errors become :class:`Unavailable`, which
@@ -94,9 +94,7 @@ class RowReader:
 
         async def elsewhere(sha256: Sha256, start: int, length: int | None) -> bytes:
             if self._tables is None:
-                raise Refused(
-                    f"dataset {manifest.name!r} is elsewhere, and this process does not read tables elsewhere"
-                )
+                raise Refused(f"dataset {manifest.name!r} is remote, and this process does not read remote tables")
             return await self._tables.shard(manifest, sha256, start, length)
 
         if manifest.origin is None:

@@ -74,7 +74,7 @@ class DataService:
         """
         self._reading = asyncio.Semaphore(2)
         """Bounds the number of shards that are read concurrently for verification."""
-        self._mending = asyncio.Lock()
+        self._repairing = asyncio.Lock()
         """Allows one repair of a damaged object at a time."""
         self._store = store
         self._secret = secret
@@ -86,7 +86,7 @@ class DataService:
         """Serializes adding and deleting datasets, so that no shard is deleted while a manifest that names it is checked."""
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._rows = RowReader(store.get, tables, limits)
-        self._seen: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
+        self._verified: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
         """Verified shards with their highest tokens, so that a large dataset need not be read again when it is registered."""
 
     # --- rows ----------------------------------------------------------------------------------------------
@@ -129,22 +129,22 @@ class DataService:
         most = self._limits.shard_bytes if key.startswith("datasets/") else self._limits.object_bytes
         try:
             async with aclosing(_at_most(most, key, chunks)) as taken:
-                await self._create_or_mend(key, sha256, taken)
+                await self._create_or_repair(key, sha256, taken)
         except (CorruptObject, InvalidData, WireError) as error:
             if match := _SESSION_OBJECT.fullmatch(key):
                 session, peer = SessionId(match[1]), tokens.writer(token)
                 self._refused(ObjectRefused(session=session, peer=peer, reason=str(error)))
             raise
 
-    async def _create_or_mend(self, key: str, sha256: Sha256, chunks: AsyncIterator[bytes]) -> None:
+    async def _create_or_repair(self, key: str, sha256: Sha256, chunks: AsyncIterator[bytes]) -> None:
         try:
-            await self._see(key, sha256)
+            await self._verify(key, sha256)
         except NotFound:
             pass
         except CorruptObject:
             # The stored object is damaged, so nothing can be using it. Check it again inside the lock, because another
             # upload may have repaired it meanwhile, and that one must not be deleted.
-            async with self._mending:
+            async with self._repairing:
                 try:
                     async for _ in self._chunks(key, sha256):
                         pass
@@ -165,7 +165,7 @@ class DataService:
             return  # Another upload has stored the same bytes, whose hash was checked too.
         self._remember(key, sha256, content)
 
-    async def _see(self, key: str, sha256: Sha256) -> _TokenMaxima:
+    async def _verify(self, key: str, sha256: Sha256) -> _TokenMaxima:
         """Read an object and check its hash. Raises :class:`NotFound` and :class:`CorruptObject`."""
         content = _TokenMaxima()
         async with aclosing(content.passing(self._chunks(key, sha256))) as chunks:
@@ -176,9 +176,9 @@ class DataService:
 
     def _remember(self, key: str, sha256: Sha256, content: _TokenMaxima) -> None:
         if key == shard_key(sha256):
-            self._seen[sha256] = content
-            if len(self._seen) > SHARDS_SEEN:
-                self._seen.popitem(last=False)
+            self._verified[sha256] = content
+            if len(self._verified) > SHARDS_SEEN:
+                self._verified.popitem(last=False)
 
     async def _chunks(self, key: str, sha256: Sha256) -> AsyncGenerator[bytes, None]:
         digest = hashlib.sha256()
@@ -241,14 +241,14 @@ class DataService:
         if parsed.tokenizer is not None:
             key = tokenizer_key(parsed.tokenizer.sha256)
             try:
-                await self._see(key, parsed.tokenizer.sha256)
+                await self._verify(key, parsed.tokenizer.sha256)
             except NotFound as error:
                 raise _missing(key) from error
         end = self._clock() + self._limits.request_timeout_s
         shards = list(parsed.shard_sizes().items())
         for start in range(0, len(shards), SHARDS_AT_ONCE):
             part = shards[start : start + SHARDS_AT_ONCE]
-            if any(sha256 not in self._seen for sha256, _ in part) and self._clock() > end:
+            if any(sha256 not in self._verified for sha256, _ in part) and self._clock() > end:
                 # What was read is remembered, so the next request continues here.
                 raise StoreUnavailable(
                     f"dataset {parsed.name!r}: {start} of {len(shards)} shards are checked: repeat the request for the rest"
@@ -259,7 +259,7 @@ class DataService:
         if same_name[-1:] != [parsed.id]:
             await self._append_added(parsed.id)
         await self._store.delete(f"{DELETED}{parsed.id}")
-        await self._create_or_mend(manifest_key(parsed.id), Sha256(parsed.id), _in_one(manifest))
+        await self._create_or_repair(manifest_key(parsed.id), Sha256(parsed.id), _in_one(manifest))
 
     async def get_dataset(self, name: str) -> tuple[str, bytes]:
         """Find a dataset by id, name (the newest) or id prefix. Raises :class:`NotFound`, or :class:`InvalidData` if ambiguous."""
@@ -280,13 +280,13 @@ class DataService:
 
     async def list_datasets(self) -> list[tuple[str, bytes]]:
         """Id and manifest of every dataset, newest last."""
-        found: list[tuple[str, bytes]] = []
+        datasets: list[tuple[str, bytes]] = []
         for dataset in await self._added():
             try:
-                found.append((dataset, (await self._manifest(dataset)).to_bytes()))
+                datasets.append((dataset, (await self._manifest(dataset)).to_bytes()))
             except (NotFound, CorruptObject):
                 continue  # It was deleted or is damaged. A request for its id gives the reason.
-        return found
+        return datasets
 
     async def delete_dataset(self, name: str) -> str:
         """Delete the manifest, then the shards that no other dataset uses. Returns the id.
@@ -320,7 +320,7 @@ class DataService:
             await self._store.put_hint(f"{DELETED}{dataset}", b"")
 
     async def get_evidence(self, name: str) -> bytes:
-        """Returns the signed evidence of a wrong result, by id or prefix. Raises :class:`NotFound`, or :class:`InvalidData` if ambiguous."""
+        """Returns the signed evidence of a wrong result, by id or prefix. Raises ``NotFound``, or ``InvalidData`` if ambiguous."""
         keys = await self._store.list(PREFIX)
         known = {id for key in keys if key == description_key(id := key.removeprefix(PREFIX).partition("/")[0])}
         matches = sorted(id for id in known if name and id.startswith(name))
@@ -338,15 +338,15 @@ class DataService:
         """Check that a shard exists and has the size and the tokens that its manifest promises."""
         key = shard_key(sha256)
         try:
-            content = self._seen.get(sha256)
+            content = self._verified.get(sha256)
             if content is None:
                 async with self._reading:
-                    content = await self._see(key, sha256)
-            found = await self._store.size(key)
+                    content = await self._verify(key, sha256)
+            stored_size = await self._store.size(key)
         except NotFound as error:
             raise _missing(key) from error
-        if found != size:
-            raise InvalidData(f"{key} has {found} bytes, expected {size} as in the manifest")
+        if stored_size != size:
+            raise InvalidData(f"{key} has {stored_size} bytes, expected {size} as in the manifest")
         if manifest.tokenizer is not None:
             highest = content.highest[manifest.stored[0].dtype]
             if highest >= manifest.tokenizer.vocab:

@@ -32,11 +32,11 @@ class SnapshotStore:
         self._down = down or Pacer()
         self._limits = limits
         self._tokens: dict[SessionId, tuple[str, ...]] = {}
-        self._taking = asyncio.Semaphore(limits.snapshot_store_uploads)
+        self._uploads = asyncio.Semaphore(limits.snapshot_store_uploads)
         """Limits concurrent uploads to this PNode."""
 
     def admit(self, session: SessionId, token: str) -> None:
-        """Grant ``token`` access to a session's states; '' = revoke all. The previous token stays valid, as PNodes use it after a takeover."""
+        """Grant ``token`` access to a session's states; '' = revoke all. The previous one stays valid: PNodes use it after a takeover."""
         before = self._tokens.pop(session, ())
         if token:
             self._tokens[session] = (*(t for t in before if t != token), token)[-_TOKENS:]
@@ -52,8 +52,8 @@ class SnapshotStore:
     def _find(self, session: SessionId, sha256: Sha256) -> bytes | None:
         """Read a replica held for a peer, one of this PNode's own snapshots (its VNodes may have moved), or a retained input tensor."""
         for read in (self._home.peer_snapshot, self._home.snapshot, self._home.retained):
-            if (found := read(session, sha256)) is not None:
-                return found
+            if (data := read(session, sha256)) is not None:
+                return data
         return None
 
     async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes, None]:
@@ -69,10 +69,10 @@ class SnapshotStore:
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
         """Store a state. Raises :class:`Refused`, :class:`CorruptObject` if the hash is not the sha256 in ``key``, and
         :class:`Unavailable` if the disk cannot be written."""
-        async with self._taking:
-            await self._take(key, token, chunks)
+        async with self._uploads:
+            await self._receive(key, token, chunks)
 
-    async def _take(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
         """Write the chunks to the home as they arrive, so that only one is in memory."""
         session, sha256 = self._allowed(key, token)
         digest, size = hashlib.sha256(), 0
@@ -108,13 +108,13 @@ class SnapshotStore:
         await on_disk(writing.__exit__, None, None, None)
 
     def _allowed(self, key: str, token: str) -> tuple[SessionId, Sha256]:
-        found = _OBJECT.fullmatch(key)
-        if found is None:
+        match = _OBJECT.fullmatch(key)
+        if match is None:
             raise Refused(f"{key!r} is not the state of a session, and a PNode stores nothing else")
-        session = SessionId(found[1])
+        session = SessionId(match[1])
         if not any(hmac.compare_digest(known.encode(), token.encode()) for known in self._tokens.get(session, ())):
             raise Refused(f"the token is not valid for states of session {session} here")
-        return session, Sha256(found[2])
+        return session, Sha256(match[2])
 
 
 class WithholdingSnapshotStore(SnapshotStore):

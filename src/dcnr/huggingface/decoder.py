@@ -68,7 +68,7 @@ class DecoderSpec:
     tied: bool
 
     def within(self, context: int) -> DecoderSpec:
-        """Drops sliding windows of at least ``context``, as attention is faster without. The smallest of them becomes the maximum length."""
+        """Drops sliding windows of at least ``context``, which only slow attention down. The smallest becomes the maximum length."""
         unused = [layer.window for layer in self.layers if layer.window is not None and layer.window >= context]
         layers = (replace(layer, window=None) if layer.window in unused else layer for layer in self.layers)
         return replace(self, positions=min([self.positions, *unused]), layers=tuple(layers))

@@ -124,28 +124,28 @@ class _FamilyMatch:
 
 def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
     """Find the family of a model and its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
-    found = described(network)
+    actual = described(network)
     context = network.definition.inputs[0].shape[0]
     nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None
     for family in FAMILIES.values():
-        config = family.write(found)
+        config = family.write(actual)
         try:
-            written = replace(family.read(family.fields(config)).within(context), fused=found.fused)
-            differences = list(_differences(found, written))
+            written = replace(family.read(family.fields(config)).within(context), fused=actual.fused)
+            differences = list(_differences(actual, written))
         except InvalidNetwork as error:
-            written, differences = found, list(error.problems)
+            written, differences = actual, list(error.problems)
         if not keeps_tokens(family.model_type, tokenizer):
             differences.append(
                 "found another tokenizer than the one that transformers uses for all models of this family"
             )
-        added = sum(getattr(written, bias) and not getattr(found, bias) for bias in _BIASES)
+        added = sum(getattr(written, bias) and not getattr(actual, bias) for bias in _BIASES)
         distance = (len(differences), added)
         if nearest is None or distance < nearest[0]:
             nearest = (distance, family, config, written, differences)
     assert nearest is not None
     _, family, config, written, differences = nearest
     try:
-        nodes = matched(network, analyse(build(found, network.definition.name, context).definition()))
+        nodes = matched(network, analyse(build(actual, network.definition.name, context).definition()))
     except InvalidNetwork as error:
         differences = list(error.problems)
     if differences:
@@ -158,19 +158,19 @@ def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
     return _FamilyMatch(family=family, config=config, written=written, nodes=nodes)
 
 
-def _differences(found: Any, expected: Any, where: str = "") -> Iterator[str]:
+def _differences(actual: Any, expected: Any, where: str = "") -> Iterator[str]:
     """Yields the differences between two decoder descriptions, as text for the user."""
-    if is_dataclass(found) and is_dataclass(expected):
-        for field in fields(found):
-            if field.name not in _BIASES or getattr(found, field.name):
-                yield from _differences(getattr(found, field.name), getattr(expected, field.name), field.name)
-    elif isinstance(found, tuple) and isinstance(expected, tuple):
-        for number, (one, other) in enumerate(zip(found, expected, strict=True)):
+    if is_dataclass(actual) and is_dataclass(expected):
+        for field in fields(actual):
+            if field.name not in _BIASES or getattr(actual, field.name):
+                yield from _differences(getattr(actual, field.name), getattr(expected, field.name), field.name)
+    elif isinstance(actual, tuple) and isinstance(expected, tuple):
+        for number, (one, other) in enumerate(zip(actual, expected, strict=True)):
             for difference in _differences(one, other):
                 yield f"layer {number}: {difference}"
                 return
-    elif isinstance(found, float) and isinstance(expected, float):
-        if not math.isclose(found, expected, rel_tol=1e-6):
-            yield f"found {where} {found:g}, expected {expected:g}"
-    elif found != expected:
-        yield f"found {where} {found}, expected {expected}"
+    elif isinstance(actual, float) and isinstance(expected, float):
+        if not math.isclose(actual, expected, rel_tol=1e-6):
+            yield f"found {where} {actual:g}, expected {expected:g}"
+    elif actual != expected:
+        yield f"found {where} {actual}, expected {expected}"

@@ -11,16 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.huggingface.decoder import DecoderSpec, LayerSpec, Rope
-from dcnr.huggingface.fields import (
-    REQUIRED,
-    THETA,
-    ConfigFields,
-    one_of,
-    positive,
-    read_rope,
-    refusal,
-    write_rope,
-)
+from dcnr.huggingface.fields import REQUIRED, THETA, ConfigFields, one_of, positive, read_rope, refusal, write_rope
 from dcnr.ids import VNodeId
 
 ACTIVATIONS = {
@@ -75,7 +66,7 @@ class Family:
     qk_norm: bool = False
     end_norms: bool = False
     windows: str = ""
-    """Blocks with a sliding window, unless ``layer_types`` lists them: '' = none, ``all``, ``late`` = the last ones, ``pattern`` = 5 of 6."""
+    """Blocks with a sliding window, unless ``layer_types`` lists them: '' = none, ``all``, ``late`` (last), ``pattern`` (5 of 6)."""
     scaled_embedding: bool = False
     """Whether embeddings are multiplied by the square root of the hidden size."""
     gain_from_one: bool = False
@@ -221,11 +212,11 @@ class Family:
             self.eps: decoder.eps,
             self.activation: _WRITTEN_ACTIVATIONS[decoder.activation],
         }
-        found = (decoder.qkv_bias, decoder.out_bias, decoder.feed_forward_bias)
-        for bias, wanted in zip(self.biases, found, strict=True):
+        biases = (decoder.qkv_bias, decoder.out_bias, decoder.feed_forward_bias)
+        for bias, present in zip(self.biases, biases, strict=True):
             if isinstance(bias, str):
                 # A bias that the model lacks can be written as zeros, but one that it has cannot be left out.
-                values[bias] = values.get(bias, False) or wanted
+                values[bias] = values.get(bias, False) or present
         values |= self._written_layers(decoder)
         return {self.names.get(name, name): values[name] for name in values if name in {*REQUIRED, *self.defaults}}
 
@@ -543,10 +534,10 @@ FAMILIES: Mapping[str, Family] = {family.model_type: family for family in _ROWS}
 
 def family_of(values: Mapping[str, Any]) -> Family:
     """Returns the family of a ``config.json``. Raises :class:`~dcnr.errors.InvalidNetwork` if it is not supported."""
-    found = values.get("model_type")
-    name = found.strip().lower() if isinstance(found, str) else ""
+    model_type = values.get("model_type")
+    name = model_type.strip().lower() if isinstance(model_type, str) else ""
     if name == "mistral" and "layer_types" in values:  # As in `AutoConfig`.
         name = "ministral"
     if name not in FAMILIES:
-        raise refusal("model_type", found, one_of(FAMILIES))
+        raise refusal("model_type", model_type, one_of(FAMILIES))
     return FAMILIES[name]

@@ -1,5 +1,4 @@
-"""Validated access to the fields of ``config.json``, with RoPE in its old and new forms. Errors name the field, its value and what is
-valid."""
+"""Validated access to ``config.json``, with RoPE in its old and new forms. Errors name the field, its value and what is valid."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ _NUMBER_MOST = 1e300
 
 
 def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
-    """The error for a value that is not supported."""
+    """Builds the error for an unsupported value of a config field."""
     shown = json.dumps(found, ensure_ascii=False, default=str)
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}..."
@@ -65,14 +64,14 @@ class ConfigFields:
         return refusal(self.name(field), self.value(field), expected)
 
     def size(self, field: str, most: int = DIMENSION_MOST) -> int:
-        found = self.value(field)
+        value = self.value(field)
         # Some programs write all numbers with a point.
-        whole = (isinstance(found, int) and not isinstance(found, bool)) or (
-            isinstance(found, float) and found.is_integer()
+        whole = (isinstance(value, int) and not isinstance(value, bool)) or (
+            isinstance(value, float) and value.is_integer()
         )
-        if not whole or not 1 <= found <= most:
+        if not whole or not 1 <= value <= most:
             raise self.refuse(field, f"an integer from 1 to {most}")
-        return int(found)
+        return int(value)
 
     def optional_size(self, field: str) -> int | None:
         return None if self.value(field) is None else self.size(field)
@@ -81,17 +80,17 @@ class ConfigFields:
         return positive(self.name(field), self.value(field))
 
     def flag(self, field: str) -> bool:
-        found = self.value(field)
-        if found is not None and not isinstance(found, bool):
+        value = self.value(field)
+        if value is not None and not isinstance(value, bool):
             raise self.refuse(field, "true or false")
-        return bool(found)
+        return bool(value)
 
     def choice(self, field: str, choices: Mapping[str, str]) -> str:
         """Look a field's value up in ``choices``, ignoring case."""
-        found = self.value(field)
-        if not isinstance(found, str) or found.strip().lower() not in choices:
+        value = self.value(field)
+        if not isinstance(value, str) or value.strip().lower() not in choices:
             raise self.refuse(field, one_of(choices))
-        return choices[found.strip().lower()]
+        return choices[value.strip().lower()]
 
 
 def one_of(choices: Iterable[str]) -> str:

@@ -93,8 +93,8 @@ class OnHub:
 
 def hub_name(text: str) -> tuple[str, str]:
     """Parse a hub name or a model's URL into OWNER/NAME and revision ('' = the newest); ``("", "")`` if it is neither."""
-    if found := _ADDRESS.fullmatch(text):
-        return found[1], unquote(found[2] or "")
+    if address := _ADDRESS.fullmatch(text):
+        return address[1], unquote(address[2] or "")
     return (text if _NAME.fullmatch(text) and not text.endswith((".yaml", ".yml")) else ""), ""
 
 
@@ -185,19 +185,19 @@ def _file(model: str, commit: str, name: str) -> File:
 
 def _in_cache(name: str, revision: str) -> OnHub:
     """Find a model in the local cache, without the hub. Raises :class:`Unavailable` and :class:`UnknownName`."""
-    wanted = _repository(name)
+    exact = _repository(name)
     # The hub ignores the letter case of names, and the cache has them as the hub spells them.
-    folders = [wanted, *(one for one in sorted(wanted.parent.glob("*")) if one.name.lower() == wanted.name.lower())]
-    found = next(filter(hub_cache.name_of, folders), None)
-    folder = None if found is None else hub_cache.snapshot(found, revision)
+    folders = [exact, *(one for one in sorted(exact.parent.glob("*")) if one.name.lower() == exact.name.lower())]
+    cached = next(filter(hub_cache.name_of, folders), None)
+    folder = None if cached is None else hub_cache.snapshot(cached, revision)
     files = [] if folder is None else sorted(path.name for path in folder.iterdir() if path.is_file())
-    if found is None or folder is None or not _weights(files):
+    if cached is None or folder is None or not _weights(files):
         raise Unavailable(
-            f"the cache {wanted.parent} has no weights of {name}, and the variable HF_HUB_OFFLINE forbids a download: unset it, "
+            f"the cache {exact.parent} has no weights of {name}, and the variable HF_HUB_OFFLINE forbids a download: unset it, "
             "or give the folder of a downloaded model"
         )
     return OnHub(
-        name=hub_cache.name_of(found),
+        name=hub_cache.name_of(cached),
         revision=folder.name,
         licence=read_licence(folder),
         weights=tuple(File(name=file, size_bytes=(folder / file).stat().st_size, etag="") for file in _weights(files)),
@@ -239,7 +239,7 @@ def _missing(model: OnHub) -> list[File]:
     return [file for file in model.weights if not (_snapshot(model) / file.name).is_file()]
 
 
-def download(model: OnHub, told: Progress | None = None) -> Path:
+def download(model: OnHub, progress: Progress | None = None) -> Path:
     """Download or resume all missing files, and return the folder. Raises as :func:`find`, and :class:`Unavailable` for a full disk."""
     folder = describe(model)
     with _errors(model.name, model.revision):
@@ -251,17 +251,17 @@ def download(model: OnHub, told: Progress | None = None) -> Path:
                 f"{repository} has {mb(free)} of free space, and {model.name} needs {mb(left)}. {_ELSEWHERE}"
             )
         for file in missing:
-            _fetch(model, file, partial(_tell, told, done, model.size_bytes))
+            _fetch(model, file, partial(_report, progress, done, model.size_bytes))
             done += file.size_bytes
     if model.ref is not None:  # Only now, because programs that are offline rely on it.
         hub_cache.write_ref(repository, model.ref, model.revision)
     return folder
 
 
-def _tell(told: Progress | None, before: int, total: int, arrived: int) -> None:
+def _report(progress: Progress | None, before: int, total: int, arrived: int) -> None:
     """Report the progress of a download: ``before`` bytes of complete files, and ``arrived`` of the current one."""
-    if told is not None:
-        told("downloading", before + arrived, total)
+    if progress is not None:
+        progress("downloading", before + arrived, total)
 
 
 _ELSEWHERE = "Free some, or let the variable HF_HOME name a folder on another disk"
@@ -269,61 +269,61 @@ _ELSEWHERE = "Free some, or let the variable HF_HOME name a folder on another di
 
 def _arrived(blobs: Path, file: File) -> int:
     """Bytes of the file that an earlier attempt has left."""
-    begun = blobs / f"{file.etag}.incomplete"
-    return min(begun.stat().st_size, file.size_bytes) if begun.exists() else 0
+    partial_file = blobs / f"{file.etag}.incomplete"
+    return min(partial_file.stat().st_size, file.size_bytes) if partial_file.exists() else 0
 
 
-def _fetch(model: OnHub, file: File, told: Callable[[int], None]) -> None:
+def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
     """Add a file to the model's snapshot. Another revision may have its content already."""
     blob = _repository(model.name) / "blobs" / file.etag
     if not blob.exists():
         blob.parent.mkdir(parents=True, exist_ok=True)
-        _fetch_blob(model, file, blob, told)
+        _fetch_blob(model, file, blob, progress)
     hub_cache.link(blob, _snapshot(model) / file.name)
 
 
-def _fetch_blob(model: OnHub, file: File, blob: Path, told: Callable[[int], None]) -> None:
+def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], None]) -> None:
     """Download the rest of a file's content."""
     from huggingface_hub import hf_hub_url
     from huggingface_hub.file_download import http_get
     from huggingface_hub.utils import build_hf_headers, disable_progress_bars
 
     disable_progress_bars()
-    begun = blob.with_name(f"{file.etag}.incomplete")
-    with _ProgressWriter(begun, told) as arriving:
-        lock(arriving.fileno(), begun, wait=True)
+    partial_file = blob.with_name(f"{file.etag}.incomplete")
+    with _ProgressWriter(partial_file, progress) as arriving:
+        lock(arriving.fileno(), partial_file, wait=True)
         # Another process may have downloaded the file meanwhile.
         if blob.exists():
             return
-        if begun.stat().st_size > file.size_bytes:
+        if partial_file.stat().st_size > file.size_bytes:
             arriving.truncate(0)
         http_get(
             hf_hub_url(model.name, file.name, revision=model.revision),
             arriving,
-            resume_size=begun.stat().st_size,
+            resume_size=partial_file.stat().st_size,
             headers=build_hf_headers(),
             expected_size=file.size_bytes or None,
         )
         arriving.flush()
         if _SHA256.fullmatch(file.etag):
-            with begun.open("rb") as whole:
+            with partial_file.open("rb") as whole:
                 sha256 = hashlib.file_digest(whole, "sha256").hexdigest()
             if sha256 != file.etag:
-                begun.unlink()
+                partial_file.unlink()
                 raise Unavailable(f"{model.name}: {file.name} was damaged on its way and has been deleted: try again")
-        begun.rename(blob)
+        partial_file.rename(blob)
 
 
 class _ProgressWriter(io.BufferedWriter):
     """Append-only file that reports its size after each write."""
 
-    def __init__(self, path: Path, told: Callable[[int], None]) -> None:
+    def __init__(self, path: Path, progress: Callable[[int], None]) -> None:
         super().__init__(io.FileIO(path, "a"))
-        self._told = told
+        self._progress = progress
 
     def write(self, data: bytes, /) -> int:  # type: ignore[override]
         written = super().write(data)
-        self._told(self.tell())
+        self._progress(self.tell())
         return written
 
 

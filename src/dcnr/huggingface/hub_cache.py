@@ -60,16 +60,16 @@ def snapshot(folder: Path, revision: str = "") -> Path:
     }
     unnamed = [commit for commit in commits if commit not in refs.values()]
     if (revision or MAIN) in refs:
-        found = [commit for commit in commits if commit == refs[revision or MAIN]]
+        matches = [commit for commit in commits if commit == refs[revision or MAIN]]
     elif revision in ("", MAIN):
-        found = unnamed  # A download by commit leaves no ref.
+        matches = unnamed  # A download by commit leaves no ref.
     else:
-        found = [commit for commit in commits if commit.startswith(revision)]
-    if len(found) != 1:
+        matches = [commit for commit in commits if commit.startswith(revision)]
+    if len(matches) != 1:
         known = [*(ref for ref, commit in refs.items() if commit in commits), *unnamed]
         remedy = f"choose one of {some(known)} with --revision" if known else "download the model again"
         raise UnknownName(f"{folder} has no snapshot of the revision {revision or MAIN!r}: {remedy}")
-    return folder / "snapshots" / found[0]
+    return folder / "snapshots" / matches[0]
 
 
 def link(blob: Path, path: Path) -> None:

@@ -16,14 +16,7 @@ from dcnr.huggingface.decoder import DecoderSpec, build, shown_size
 from dcnr.huggingface.families import HEAD, Family, TensorMap, family_of, tensors
 from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
-from dcnr.huggingface.small_files import (
-    file_in,
-    read_generation,
-    read_json,
-    read_licence,
-    read_template,
-    some,
-)
+from dcnr.huggingface.small_files import file_in, read_generation, read_json, read_licence, read_template, some
 from dcnr.huggingface.tokenizer_files import read_tokenizer
 from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, stored_tensors
 from dcnr.ids import VNodeId
@@ -90,19 +83,21 @@ def read_pretrained(
     ``context_most``. ``origin`` defaults to the folder's name, or to name and commit of a snapshot in the hub's cache. Raises
     :class:`InvalidNetwork` for an unsupported model, :class:`InvalidData` for bad files, :class:`UsageError` for a bad ``context``.
     """
-    read = _read_config(folder, context, context_most)
+    config = _read_config(folder, context, context_most)
     stored, size = stored_tensors(folder)
-    stored = {key.removeprefix(f"{read.family.prefix}."): tensor for key, tensor in stored.items()}
-    read = replace(read, decoder=replace(read.decoder, tied=_is_tied(read, stored)))
-    network = read.network(name)
-    found = tuple(tensors(read.family, read.decoder))
-    _check(folder, network, found, stored)
-    tokenizer = read_tokenizer(folder, read.values, read.decoder.vocab)
+    stored = {key.removeprefix(f"{config.family.prefix}."): tensor for key, tensor in stored.items()}
+    config = replace(config, decoder=replace(config.decoder, tied=_is_tied(config, stored)))
+    network = config.network(name)
+    mappings = tuple(tensors(config.family, config.decoder))
+    _check(folder, network, mappings, stored)
+    tokenizer = read_tokenizer(folder, config.values, config.decoder.vocab)
     remarks = list(tokenizer.remarks)
-    dropout = [name for name, rate in read.values.items() if name in DROPOUT and rate]
+    dropout = [name for name, rate in config.values.items() if name in DROPOUT and rate]
     if dropout:
-        remarks.append(f"neither texts nor training use dropout, so these fields have no effect: {', '.join(dropout)}")
-    generation = {**read_generation(folder, read.values), **tokenizer.generation}
+        remarks.append(
+            f"neither inference nor training use dropout, so these fields have no effect: {', '.join(dropout)}"
+        )
+    generation = {**read_generation(folder, config.values), **tokenizer.generation}
     if ignored := not_followed(generation):
         remarks.append(
             f"these defaults for generated text are kept for the export, but not followed here: {', '.join(ignored)}"
@@ -116,9 +111,9 @@ def read_pretrained(
         generation=generation,
         licence=read_licence(folder),
         origin=origin or origin_of(folder),
-        ignored=read.ignored,
+        ignored=config.ignored,
         remarks=tuple(remarks),
-        _tensors=found,
+        _tensors=mappings,
         _stored=stored,
     )
 
@@ -166,12 +161,12 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
     )
 
 
-def _is_tied(read: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
+def _is_tied(config: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
     """Whether the head is tied to the embedding. If the files have both, their values decide, as in ``transformers``."""
-    embedding = next(tensors(read.family, read.decoder)).name
+    embedding = next(tensors(config.family, config.decoder)).name
     one, other = stored.get(embedding), stored.get(f"{HEAD}.weight")
-    if not read.decoder.tied or one is None or other is None:
-        return read.decoder.tied
+    if not config.decoder.tied or one is None or other is None:
+        return config.decoder.tied
     same = (one.dtype, one.shape) == (other.dtype, other.shape)
     return same and one.dtype in DTYPES and np.array_equal(one.read(), other.read())
 
@@ -209,7 +204,7 @@ def _shape(network: Network, tensor: TensorMap) -> tuple[int, ...]:
 
 def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) -> dict[str, Array]:
     """Assembles a VNode's parameters from their tensors in the files."""
-    found: dict[str, dict[int, Array]] = {}
+    slices: dict[str, dict[int, Array]] = {}
     for tensor in parts:
         array = stored[tensor.name].read()
         if tensor.transposed:
@@ -218,9 +213,9 @@ def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) ->
             array = widened(array) + np.float32(tensor.less)
         begin = 0
         for parameter, first, rows in tensor.parts:
-            found.setdefault(parameter, {})[first] = array[begin : begin + rows]
+            slices.setdefault(parameter, {})[first] = array[begin : begin + rows]
             begin += rows
-    return {parameter: _joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in found.items()}
+    return {parameter: _joined([pieces[first] for first in sorted(pieces)]) for parameter, pieces in slices.items()}
 
 
 def _joined(pieces: list[Array]) -> Array:

@@ -15,7 +15,7 @@ from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import Settings, flag, integer, number
 from dcnr.model.types import CATALOGUE
 
-_PASSED = ("broadcast", "dropout")
+_PASS_THROUGH = ("broadcast", "dropout")
 """Node types that pass their input through unchanged at inference."""
 _FREE = ("seq_len", "output_init_std")
 """Node settings that do not affect the result. ``embedder`` has two more that only matter to its attentions."""
@@ -100,10 +100,10 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
     """Maps each node of ``expected`` with parameters to its equivalent in ``network``. Raises :class:`InvalidNetwork` at a difference."""
     ours, theirs = _NodeDigests(network), _NodeDigests(expected)
     pairs = [(ours.source(logits_of(network)), theirs.source(logits_of(expected)))]
-    found: dict[VNodeId, VNodeId] = {}
+    equivalent: dict[VNodeId, VNodeId] = {}
     while pairs:
         one, other = pairs.pop()
-        if one is None or other is None or other in found:
+        if one is None or other is None or other in equivalent:
             continue
         before = list(zip(ours.sources(one), theirs.sources(other), strict=False))
         if ours.digests[one] != theirs.digests[other]:
@@ -117,9 +117,9 @@ def matched(network: Network, expected: Network) -> dict[VNodeId, VNodeId]:
             # Of two sources, the first one leads to the beginning of the model.
             pairs = different[:1]
             continue
-        found[other] = one
+        equivalent[other] = one
         pairs += before
-    return {other: one for other, one in found.items() if expected.vnodes[other].parameters}
+    return {other: one for other, one in equivalent.items() if expected.vnodes[other].parameters}
 
 
 class _NodeDigests:
@@ -130,20 +130,20 @@ class _NodeDigests:
         self.digests: dict[VNodeId, str] = {}
         for vnode in network.order:
             info = network.vnodes[vnode]
-            if info.node.type not in _PASSED:
-                known = (self.said(vnode), [self.digest(source) for source in self.sources(vnode)])
+            if info.node.type not in _PASS_THROUGH:
+                known = (self.signature(vnode), [self.digest(source) for source in self.sources(vnode)])
                 self.digests[vnode] = hashlib.sha256(repr(known).encode()).hexdigest()
 
     def digest(self, vnode: VNodeId | None) -> str:
         return "" if vnode is None else self.digests[vnode]
 
-    def said(self, vnode: VNodeId) -> tuple[str, ...]:
-        return _said(self._network, self._network.vnodes[vnode])
+    def signature(self, vnode: VNodeId) -> tuple[str, ...]:
+        return _signature(self._network, self._network.vnodes[vnode])
 
     def source(self, vnode: VNodeId) -> VNodeId | None:
         """Skips pass-through nodes backward from ``vnode``, and returns the first other node; ``None`` = the model's input."""
         current: VNodeId | None = vnode
-        while current is not None and self._network.vnodes[current].node.type in _PASSED:
+        while current is not None and self._network.vnodes[current].node.type in _PASS_THROUGH:
             (edge,) = self._network.vnodes[current].in_edges
             current = None if edge is None else self._network.definition.edges[edge].source
         return current
@@ -151,35 +151,35 @@ class _NodeDigests:
     def sources(self, vnode: VNodeId) -> list[VNodeId | None]:
         """Returns a node's sources in slot order. For commutative nodes they are sorted by type, which puts a residual stream first."""
         info, edges = self._network.vnodes[vnode], self._network.definition.edges
-        found = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
+        sources = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
         if info.node.type not in _COMMUTATIVE:
-            return found
-        return sorted(found, key=self._order)
+            return sources
+        return sorted(sources, key=self._order)
 
     def _order(self, vnode: VNodeId | None) -> tuple[str, str]:
         return ("", "") if vnode is None else (self._network.vnodes[vnode].node.type, self.digests[vnode])
 
 
-def _said(network: Network, info: VNodeInfo) -> tuple[str, ...]:
+def _signature(network: Network, info: VNodeInfo) -> tuple[str, ...]:
     """Type and settings of a node, as far as they influence its result."""
     free = {*_FREE, "position_encoding", "rope_theta"} if info.node.type == "embedder" else set(_FREE)
     if info.node.type == "attention" and info.settings["position_encoding"] == "none":
         free.add("rope_theta")
-    said = [info.node.type]
+    parts = [info.node.type]
     for key in CATALOGUE[info.node.type].keys:
         value = info.settings[key.name]
         if key.name not in free and value is not None:
             # The last digits depend on how a number was computed.
-            said.append(f"{key.name} {value:.9g}" if isinstance(value, float) else f"{key.name} {value}")
-    said += [f"{spec.name} {list(spec.shape)}" for spec in info.parameters]
+            parts.append(f"{key.name} {value:.9g}" if isinstance(value, float) else f"{key.name} {value}")
+    parts += [f"{spec.name} {list(spec.shape)}" for spec in info.parameters]
     if info.tied_to is not None:
-        said.append(f"weight of the {network.vnodes[info.tied_to].node.type}")
-    return tuple(said)
+        parts.append(f"weight of the {network.vnodes[info.tied_to].node.type}")
+    return tuple(parts)
 
 
 def _difference(ours: _NodeDigests, one: VNodeId, theirs: _NodeDigests, other: VNodeId) -> str:
-    found, expected = ours.said(one), theirs.said(other)
-    for mine, wanted in zip(found, expected, strict=False):
-        if mine != wanted:
-            return f"VNode {one!r}: found {mine}, expected {wanted}"
+    found, expected = ours.signature(one), theirs.signature(other)
+    for mine, expected_part in zip(found, expected, strict=False):
+        if mine != expected_part:
+            return f"VNode {one!r}: found {mine}, expected {expected_part}"
     return f"VNode {one!r}: found {len(ours.sources(one))} inputs, expected {len(theirs.sources(other))}"

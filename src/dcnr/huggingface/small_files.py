@@ -36,7 +36,7 @@ def file_in(folder: Path, name: str) -> Path:
 
 
 def some(names: Collection[str]) -> str:
-    """The first names for a message, and how many more there are."""
+    """Lists the first few names for a message, and how many more there are."""
     shown = ", ".join(list(names)[:_NAMED_MOST])
     return f"{shown} and {len(names) - _NAMED_MOST:,} more" if len(names) > _NAMED_MOST else shown
 
@@ -55,12 +55,12 @@ def read_bytes(path: Path) -> bytes:
 def read_json(path: Path) -> dict[str, Any]:
     """Read a JSON object in any Unicode encoding. Raises :class:`InvalidData`."""
     try:
-        found = json.loads(read_bytes(path))
+        document = json.loads(read_bytes(path))
     except (ValueError, RecursionError) as error:
         raise InvalidData(f"{path}: found text that is not valid JSON ({error}), expected a JSON object") from error
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise InvalidData(f"{path}: found JSON that is not an object, expected an object with fields")
-    return found
+    return document
 
 
 def read_optional(path: Path) -> dict[str, Any]:
@@ -72,11 +72,11 @@ def read_generation(folder: Path, config: Mapping[str, Any]) -> dict[str, Any]:
     """Read the generation defaults. ``generation_config.json`` takes precedence over ``config``."""
     own = file_in(folder, GENERATION)
     inherited = _SPECIAL if own.is_file() else GENERATION_FIELDS
-    found = {name: config[name] for name in inherited if name in config} | read_optional(own)
-    ends = found.get("eos_token_id")
+    defaults = {name: config[name] for name in inherited if name in config} | read_optional(own)
+    ends = defaults.get("eos_token_id")
     if isinstance(ends, int):
-        found["eos_token_id"] = [ends]
-    return {name: value for name, value in found.items() if value is not None and name not in _NOT_OF_TEXT}
+        defaults["eos_token_id"] = [ends]
+    return {name: value for name, value in defaults.items() if value is not None and name not in _NOT_OF_TEXT}
 
 
 def read_template(folder: Path) -> str:
@@ -84,12 +84,12 @@ def read_template(folder: Path) -> str:
     own = file_in(folder, TEMPLATE)
     if own.is_file():
         return _text(own)
-    found = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
-    if isinstance(found, list):
+    template = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
+    if isinstance(template, list):
         # Several with their names, as for tools.
-        named = {entry.get("name"): entry.get("template") for entry in found if isinstance(entry, dict)}
-        found = named.get("default")
-    return found if isinstance(found, str) else ""
+        named = {entry.get("name"): entry.get("template") for entry in template if isinstance(entry, dict)}
+        template = named.get("default")
+    return template if isinstance(template, str) else ""
 
 
 def read_licence(folder: Path) -> str:
@@ -100,9 +100,9 @@ def read_licence(folder: Path) -> str:
     begin, *rest = _text(card).replace("\r\n", "\n").split("---\n", 2)
     if begin.strip() or len(rest) < 2:
         return ""
-    found: dict[str, str] = {key: value.strip() for key, value in _LICENCE.findall(rest[0])}
-    licence = found.get("license", "")
-    return found.get("license_name", licence) if licence == "other" else licence
+    fields: dict[str, str] = {key: value.strip() for key, value in _LICENCE.findall(rest[0])}
+    licence = fields.get("license", "")
+    return fields.get("license_name", licence) if licence == "other" else licence
 
 
 def _text(path: Path) -> str:

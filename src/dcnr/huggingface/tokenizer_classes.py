@@ -32,8 +32,8 @@ def class_of(config: Mapping[str, Any], settings: Mapping[str, Any]) -> str:
     """The class that ``AutoTokenizer`` chooses by ``config.json`` and ``tokenizer_config.json``; '' = none of those above."""
     model_type = str(config.get("model_type")).strip().lower()
     named = str(settings.get("tokenizer_class") or config.get("tokenizer_class") or _USUAL.get(model_type))
-    found = FORCED.get(model_type, named.removesuffix("Fast"))
-    return found if found in DEFAULT_TOKENS else ""
+    name = FORCED.get(model_type, named.removesuffix("Fast"))
+    return name if name in DEFAULT_TOKENS else ""
 
 
 def suits(name: str, document: Mapping[str, Any]) -> bool:
@@ -46,15 +46,15 @@ def suits(name: str, document: Mapping[str, Any]) -> bool:
 
 def rebuilt(name: str, document: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a ``tokenizer.json`` that behaves like the class ``name``. Equivalent steps stay as they are, to keep the file's hash."""
-    found = dict(document)
-    for key, wanted in zip(("normalizer", "pre_tokenizer", "decoder"), _pipeline(name, settings), strict=True):
-        if [_effect(key, step) for step in steps(found.get(key))] != [_effect(key, step) for step in wanted]:
-            sequence = {"type": "Sequence", f"{key.replace('_', '')}s": wanted}
-            found[key] = sequence if len(wanted) > 1 else next(iter(wanted), None)
+    result = dict(document)
+    for key, class_steps in zip(("normalizer", "pre_tokenizer", "decoder"), _pipeline(name, settings), strict=True):
+        if [_effect(key, step) for step in steps(result.get(key))] != [_effect(key, step) for step in class_steps]:
+            sequence = {"type": "Sequence", f"{key.replace('_', '')}s": class_steps}
+            result[key] = sequence if len(class_steps) > 1 else next(iter(class_steps), None)
     options = {"byte_fallback": name in (LLAMA, GEMMA), "ignore_merges": False}
-    model = found["model"]
-    found["model"] = model | {key: value for key, value in options.items() if model.get(key, False) != value}
-    return found
+    model = result["model"]
+    result["model"] = model | {key: value for key, value in options.items() if model.get(key, False) != value}
+    return result
 
 
 def _effect(key: str, step: Mapping[str, Any]) -> Mapping[str, Any]:

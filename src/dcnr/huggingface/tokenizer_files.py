@@ -118,7 +118,7 @@ def _compact(document: Mapping[str, Any]) -> bytes:
 
 
 def _read_settings(folder: Path) -> dict[str, Any]:
-    """Read ``tokenizer_config.json``. If it has no ``added_tokens_decoder``, as in older folders, ``special_tokens_map.json`` applies too."""
+    """Read ``tokenizer_config.json``; in older folders, without ``added_tokens_decoder``, also ``special_tokens_map.json``."""
     settings = read_optional(file_in(folder, TOKENIZER_CONFIG))
     return (
         settings

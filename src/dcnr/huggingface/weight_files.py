@@ -17,7 +17,7 @@ from safetensors import SafetensorError, safe_open
 from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import file_in, read_json, some
-from dcnr.session.state_format import header_end, read_header
+from dcnr.session.state_format import encode_header, header_end, read_header
 
 Array = NDArray[Any]
 WEIGHTS = "model.safetensors"
@@ -41,19 +41,19 @@ class FileTensor:
     def read(self) -> Array:
         """Load the tensor. Raises :class:`InvalidData`."""
         try:
-            found = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
-            return found.reshape(self.shape)
+            values = np.fromfile(self.path, DTYPES[self.dtype], math.prod(self.shape), offset=self.first)
+            return values.reshape(self.shape)
         except (OSError, ValueError) as error:
             raise InvalidData(f"{self.path}: cannot be read: {error}") from error
 
 
 def stored_tensors(folder: Path) -> tuple[dict[str, FileTensor], int]:
     """All tensors of a folder's weights, and the size of their files in bytes. Raises :class:`InvalidData`."""
-    found: dict[str, FileTensor] = {}
+    tensors: dict[str, FileTensor] = {}
     paths = _paths(folder)
     for path in paths:
-        found |= _tensors(path)
-    return found, sum(path.stat().st_size for path in paths)
+        tensors |= _tensors(path)
+    return tensors, sum(path.stat().st_size for path in paths)
 
 
 def _paths(folder: Path) -> list[Path]:
@@ -120,7 +120,7 @@ class Writer:
         self._folder = folder
         self._header_bytes = _HEADER_BYTES * (tensors + 1)
         self._shard_bytes = shard_bytes
-        self._headers: list[dict[str, Any]] = []
+        self._headers: list[list[tuple[str, str, tuple[int, ...]]]] = []
         self._file: BinaryIO | None = None
         self._end = 0
         self.dtype_bytes: Counter[str] = Counter()
@@ -132,13 +132,12 @@ class Writer:
         # Readers want numbers at multiples of their size, and a file cannot have gaps.
         if self._file is None or full or self._end % array.itemsize:
             self._close()
-            self._headers.append({})
+            self._headers.append([])
             self._end = 0
             self._file = self._partial(len(self._headers)).open("wb")
             self._file.seek(8 + self._header_bytes)
         dtype = next(name for name, known in DTYPES.items() if np.dtype(known) == array.dtype)
-        place = [self._end, self._end + array.nbytes]
-        self._headers[-1][name] = {"dtype": dtype, "shape": list(array.shape), "data_offsets": place}
+        self._headers[-1].append((name, dtype, array.shape))
         self._file.write(np.ascontiguousarray(array).data)
         self._end += array.nbytes
         self.dtype_bytes[dtype] += array.nbytes
@@ -154,9 +153,8 @@ class Writer:
         for number, header in enumerate(self._headers, 1):
             name = f"model-{number:05d}-of-{count:05d}.safetensors"
             self._partial(number).replace(self._folder / name)
-            names |= dict.fromkeys(header, name)
-        size = sum(entry["data_offsets"][1] - entry["data_offsets"][0] for h in self._headers for entry in h.values())
-        index = {"metadata": {"total_size": size}, "weight_map": dict(sorted(names.items()))}
+            names |= {tensor: name for tensor, _, _ in header}
+        index = {"metadata": {"total_size": self.dtype_bytes.total()}, "weight_map": dict(sorted(names.items()))}
         (self._folder / INDEX).write_text(json.dumps(index, indent=2))
 
     def discard(self) -> None:
@@ -173,9 +171,9 @@ class Writer:
     def _close(self) -> None:
         if self._file is None:
             return
-        text = json.dumps({"__metadata__": {"format": "pt"}, **self._headers[-1]}, separators=(",", ":")).encode()
-        assert len(text) <= self._header_bytes
+        header = encode_header(self._headers[-1], {"format": "pt"}, 8 + self._header_bytes)
+        assert len(header) == 8 + self._header_bytes
         self._file.seek(0)
-        self._file.write(self._header_bytes.to_bytes(8, "little") + text.ljust(self._header_bytes))
+        self._file.write(header)
         self._file.close()
         self._file = None

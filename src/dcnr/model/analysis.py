@@ -73,14 +73,14 @@ def _annotate(checks: Validation, costs: tuple[CostSpec, ...], group: list[int],
     order = [position for vnodes in members for position in vnodes]
     parameters = [checks.held(position) for position in range(len(checks.nodes))]
     reaches = _reaches_cost(checks, order)
-    wanted = [bool(parameters[p]) and checks.settled(p)["trainable"] is not False for p in range(len(checks.nodes))]
+    unfrozen = [bool(parameters[p]) and checks.settled(p)["trainable"] is not False for p in range(len(checks.nodes))]
     uses: dict[VNodeId, list[VNodeId]] = {}
     for position, node in enumerate(checks.nodes):
         if reaches[position]:
-            if wanted[position]:
+            if unfrozen[position]:
                 uses.setdefault(node.id, []).append(node.id)
             holder = checks.holder_of[position]
-            if holder is not None and wanted[holder]:
+            if holder is not None and unfrozen[holder]:
                 uses.setdefault(checks.nodes[holder].id, []).append(node.id)
     summing = frozenset(vnode for vnodes in uses.values() for vnode in vnodes)
     definition = replace(
@@ -154,7 +154,7 @@ def _reaches_cost(checks: Validation, order: Sequence[int]) -> list[bool]:
 def _gradient_edges(
     checks: Validation, order: Sequence[int], reaches: Sequence[bool], summing: frozenset[VNodeId]
 ) -> frozenset[int]:
-    found: set[int] = set()
+    carrying: set[int] = set()
     trained = [False] * len(checks.nodes)
     """Per node, whether it or a node upstream reads a trainable parameter."""
     for position in order:
@@ -167,5 +167,5 @@ def _gradient_edges(
         assert outputs is not None
         for slot, edges in checks.out_edges[position].items():
             if trained[position] and outputs[slot].dtype in FLOATING:
-                found.update(e for e in edges if reaches[checks.position[checks.given.edges[e].target]])
-    return frozenset(found)
+                carrying.update(e for e in edges if reaches[checks.position[checks.given.edges[e].target]])
+    return frozenset(carrying)

@@ -24,17 +24,7 @@ from typing import Protocol
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
-from dcnr.model.graph import (
-    ConfigValue,
-    CostSpec,
-    Definition,
-    Edge,
-    InputSpec,
-    MetricSpec,
-    Node,
-    OutputSpec,
-    Position,
-)
+from dcnr.model.graph import ConfigValue, CostSpec, Definition, Edge, InputSpec, MetricSpec, Node, OutputSpec, Position
 from dcnr.model.network import Network
 from dcnr.model.node_type import (
     DIMENSION_MOST,
@@ -77,7 +67,7 @@ class NodeMethod(Protocol):
 
 
 class Graph:
-    """Builder of a model's :class:`~dcnr.model.graph.Definition`. Invalid calls raise ``InvalidNetwork`` with the caller's file and line."""
+    """Builder of a model's :class:`~dcnr.model.graph.Definition`. Invalid calls raise ``InvalidNetwork`` with the caller's line."""
 
     def __init__(self, name: str = "network", precision: str = "float32", param_precision: str = "") -> None:
         """``precision`` applies to activations and, unless ``param_precision`` is given, to parameters."""
@@ -148,7 +138,9 @@ class Graph:
         if dtype not in INPUT_DTYPES:
             raise _problem(f"{where}: found dtype {dtype!r}, expected {nearest(str(dtype), INPUT_DTYPES)}")
         if isinstance(shape, str) or not all(type(size) is int and 1 <= size <= DIMENSION_MOST for size in shape):
-            raise _problem(f"{where}: found shape {shape!r}, expected sizes of 1 to {DIMENSION_MOST} without the rows")
+            raise _problem(
+                f"{where}: found shape {shape!r}, expected sizes of 1 to {DIMENSION_MOST} without the batch axis"
+            )
         spec = TensorSpec(shape=tuple(shape), dtype=dtype)
         self._declared[name] = spec
         self._columns[name] = column or ""
@@ -195,19 +187,14 @@ class Graph:
         Without ``target``, it is the column ``targets``, or else the only one that no input reads. ``kind`` is a loss function (``mse``,
         ``ce``, ``ce_logits``) or a loss node type (``tied_lm_head_ce``).
         """
-        found = CATALOGUE.get(kind)
-        if found is None or not found.is_cost:
-            found, config = CATALOGUE["cost"], {"cost_function": kind, **config}
-        (made,) = self._add(found, (x,), id, config)
+        node_type = CATALOGUE.get(kind)
+        if node_type is None or not node_type.is_cost:
+            node_type, config = CATALOGUE["cost"], {"cost_function": kind, **config}
+        (made,) = self._add(node_type, (x,), id, config)
         assert made.node is not None
         self._costs.append(
             CostSpec(
-                name=made.node,
-                node_id=made.node,
-                target=target,
-                weight=weight,
-                at=_caller(),
-                target_given=bool(target),
+                name=made.node, node_id=made.node, target=target, weight=weight, at=_caller(), target_given=bool(target)
             )
         )
 
@@ -257,9 +244,9 @@ class Graph:
             raise _problem(f"{where}: found a second VNode of this id, expected one")
         for symbol in inputs:
             self._own(symbol, where)
-        wanted = kind.inputs
-        if (wanted is None and len(inputs) < 2) or (wanted is not None and len(inputs) != wanted):
-            expected = "two or more" if wanted is None else str(wanted)
+        arity = kind.inputs
+        if (arity is None and len(inputs) < 2) or (arity is not None and len(inputs) != arity):
+            expected = "two or more" if arity is None else str(arity)
             raise _problem(f"{where}: found {len(inputs)} inputs, expected {expected}")
         specs = tuple(symbol.spec for symbol in inputs)
         given = {_SHORT.get(key, key): value for key, value in config.items()}

@@ -104,7 +104,7 @@ class Validation:
     # --- structure ---
 
     def _check_texts(self) -> None:
-        """Check that every string is a printable ``str``, short enough for messages. Definitions also come over the wire and from Python."""
+        """Check that every string is a printable ``str``, short enough for messages: not all definitions come from a YAML file."""
         for what, text, at in texts(self.given):
             if not isinstance(text, str):
                 self.problem(None, f"{what}: found {type(text).__name__}, expected a text", at)
@@ -127,9 +127,7 @@ class Validation:
         if not given.nodes:
             self.problem(None, "nodes: found none, expected at least one")
         if len(given.nodes) > LIMITS.network_nodes:
-            raise InvalidNetwork(
-                [f"nodes: found {len(given.nodes)}, expected at most {LIMITS.network_nodes}"],
-            )
+            raise InvalidNetwork([f"nodes: found {len(given.nodes)}, expected at most {LIMITS.network_nodes}"])
 
     def _check_nodes(self) -> None:
         slots = 0
@@ -217,8 +215,8 @@ class Validation:
             whole = self._completed(entry, position)
             self.feeds[position].append(SlotFeed(slot=whole.slot_id, edge=None, name=text, at=whole.at))
             self.inputs.append(whole)
-            twin = first.setdefault(whole.name, whole)
-            if (twin.column, twin.dtype, twin.shape) != (whole.column, whole.dtype, whole.shape):
+            earlier = first.setdefault(whole.name, whole)
+            if (earlier.column, earlier.dtype, earlier.shape) != (whole.column, whole.dtype, whole.shape):
                 self.problem(
                     self.nodes[position],
                     f"found {text} a second time with another column, dtype or shape, expected the same or another name",
@@ -226,7 +224,7 @@ class Validation:
                 )
 
     def _completed(self, entry: InputSpec, position: int) -> InputSpec:
-        """``entry`` with column, dtype and shape filled in from the node where they are left out."""
+        """Returns a model input with the dtype and shape that its node implies, where they were left out."""
         kind, settings, node = self.kinds[position], self.settings[position], self.nodes[position]
         default = None if kind is None or settings is None else kind.default_input(settings)
         dtype, shape = entry.dtype, entry.shape
@@ -329,16 +327,16 @@ class Validation:
             kind, settings, node = self.kinds[position], self.settings[position], self.nodes[position]
             if kind is None or settings is None:
                 continue
-            found: list[TensorSpec] = []
+            specs: list[TensorSpec] = []
             for slot in range(len(self.slots[position])):
                 edge = self.slots[position].get(slot, -1)
-                spec = self.entering.get((position, slot)) if edge is None else self._arriving(edge)
+                spec = self.entering.get((position, slot)) if edge is None else self._edge_spec(edge)
                 if spec is not None:
-                    found.append(spec)
-            if len(found) < (2 if kind.inputs is None else kind.inputs) or len(found) < len(self.slots[position]):
+                    specs.append(spec)
+            if len(specs) < (2 if kind.inputs is None else kind.inputs) or len(specs) < len(self.slots[position]):
                 # Something before this node is broken and reported there.
                 continue
-            inputs = tuple(found)
+            inputs = tuple(specs)
             self.input_specs[position] = inputs
             self._compare(node, "input_shapes", node.input_shapes, inputs)
             try:
@@ -368,7 +366,7 @@ class Validation:
                 self.problem(node, f"found parameter {parameter.name!r} of shape {list(parameter.shape)}, {expected}")
         return len(self.problems) > before
 
-    def _arriving(self, index: int) -> TensorSpec | None:
+    def _edge_spec(self, index: int) -> TensorSpec | None:
         if index < 0:
             return None
         edge = self.given.edges[index]

@@ -25,60 +25,62 @@ _PACKAGES_MOST: Final = 8
 """Largest number of packages for which every combination is tried for a digest: 256 digests take 0.05 s."""
 
 
-# --- marks -------------------------------------------------------------------------------------------------
+# --- capabilities ------------------------------------------------------------------------------------------
 
 
-def _type_mark(name: str, revision: int, package: str = "") -> str:
+def _type_capability(name: str, revision: int, package: str = "") -> str:
     return f"{name} {revision}" + (f" of {package}" if package else "")
 
 
-def _key_mark(kind: str, name: str, choice: ConfigValue = None) -> str:
+def _key_capability(kind: str, name: str, choice: ConfigValue = None) -> str:
     return f"{kind}.{name}" + ("" if choice is None else f"={choice}")
 
 
-def _key_marks(kind: str, keys: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
+def _key_capabilities(kind: str, keys: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
     """Yields the capabilities for (key, choices) pairs: one per choice, or one for a key without choices."""
     for name, choices in keys:
-        yield from [_key_mark(kind, name, choice) for choice in choices] or [_key_mark(kind, name)]
+        yield from [_key_capability(kind, name, choice) for choice in choices] or [_key_capability(kind, name)]
 
 
 _RELEASED_KEYS: Final = frozenset(
-    mark
+    item
     for kind, entry in RELEASED.items()
-    for mark in _key_marks(kind, ((key["name"], key["choices"]) for key in entry["keys"]))
+    for item in _key_capabilities(kind, ((key["name"], key["choices"]) for key in entry["keys"]))
 )
 """Capabilities of config keys that are not announced, because every PNode has them."""
-_RELEASED_MARKS: Final = frozenset(_type_mark(name, RELEASED[name]["revision"]) for name in RELEASED_TYPES)
+_RELEASED_REVISIONS: Final = frozenset(_type_capability(name, RELEASED[name]["revision"]) for name in RELEASED_TYPES)
 
 
-def _marks(kind: NodeType) -> set[str]:
+def _capabilities(kind: NodeType) -> set[str]:
     """Returns the capabilities of a node type and its keys. The keys of a package's type follow from the package's version."""
-    keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
-    return {_type_mark(kind.name, kind.revision, kind.package), *_key_marks(kind.name, keys)}
+    own_keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
+    return {_type_capability(kind.name, kind.revision, kind.package), *_key_capabilities(kind.name, own_keys)}
 
 
 def offered() -> tuple[str, ...]:
     """Returns the node type capabilities of this process, which a PNode announces."""
-    common = _key_marks("*", ((key.name, key.choices) for key in COMMON_KEYS))
-    return tuple(sorted({*common, *(mark for kind in CATALOGUE.values() for mark in _marks(kind))} - _RELEASED_KEYS))
+    common = _key_capabilities("*", ((key.name, key.choices) for key in COMMON_KEYS))
+    return tuple(
+        sorted({*common, *(item for kind in CATALOGUE.values() for item in _capabilities(kind))} - _RELEASED_KEYS)
+    )
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:
     """Returns the node type capabilities that these models need, according to this process's catalogue."""
-    found: set[str] = set()
+    needs: set[str] = set()
     for definition in (network.definition for network in networks):
-        found.add(_key_mark("*", "precision", definition.precision))
-        found.add(_key_mark("*", "param_precision", definition.param_precision or definition.precision))
+        needs.add(_key_capability("*", "precision", definition.precision))
+        needs.add(_key_capability("*", "param_precision", definition.param_precision or definition.precision))
         for node in definition.nodes:
             kind = CATALOGUE[node.type]
-            found.add(_type_mark(kind.name, kind.revision, kind.package))
+            needs.add(_type_capability(kind.name, kind.revision, kind.package))
             common = {key.name: key for key in COMMON_KEYS}
             own = {} if kind.package else {key.name: key for key in kind.keys}
             for name, value in node.config.items():
                 for whose, keys in ((kind.name, own), ("*", common)):
                     if name in keys:
-                        found.add(_key_mark(whose, name, value if keys[name].choices else None))
-    return frozenset(found - _RELEASED_KEYS)
+                        needs.add(_key_capability(whose, name, value if keys[name].choices else None))
+    return frozenset(needs - _RELEASED_KEYS)
 
 
 # --- the first release -------------------------------------------------------------------------------------
@@ -145,9 +147,9 @@ def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
     The digest covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
     """
     needs = needed(networks)
-    packages = {package for package in _packages() if any(mark.endswith(f" of {package}") for mark in needs)}
-    own = {mark for mark in needs if any(mark.endswith(f" of {package}") for package in packages)}
-    return catalogue_digest(packages or None), tuple(sorted(needs)) if needs - own - _RELEASED_MARKS else ()
+    packages = {package for package in _packages() if any(item.endswith(f" of {package}") for item in needs)}
+    own = {item for item in needs if any(item.endswith(f" of {package}") for package in packages)}
+    return catalogue_digest(packages or None), tuple(sorted(needs)) if needs - own - _RELEASED_REVISIONS else ()
 
 
 def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
@@ -155,28 +157,28 @@ def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[s
 
     If a digest does not identify the packages of a model's custom types, the digest itself is required.
     """
-    if marks := frozenset(node_types):
-        return marks
+    if listed := frozenset(node_types):
+        return listed
     covered = _covered(catalogue, _packages())
-    found: set[str] = set()
+    needs: set[str] = set()
     for type_name in {node.type for network in networks for node in network.definition.nodes}:
         package = CATALOGUE[type_name].package
         if type_name in RELEASED_TYPES:
-            found.add(_type_mark(type_name, RELEASED[type_name]["revision"]))
+            needs.add(_type_capability(type_name, RELEASED[type_name]["revision"]))
         elif package in covered:
-            found.add(_type_mark(type_name, CATALOGUE[type_name].revision, package))
+            needs.add(_type_capability(type_name, CATALOGUE[type_name].revision, package))
         else:
-            found.add(catalogue)
-    return frozenset(found)
+            needs.add(catalogue)
+    return frozenset(needs)
 
 
 def announced(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
     """Returns the capabilities of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
     if not catalogue:
         return frozenset(node_types)
-    marks = set(node_types)
-    if not marks:
+    listed = set(node_types)
+    if not listed:
         covered = _covered(catalogue, _packages())
-        marks = {mark for kind in CATALOGUE.values() if kind.package in covered for mark in _marks(kind)}
-        marks |= _RELEASED_MARKS
-    return frozenset({catalogue, *marks})
+        listed = {item for kind in CATALOGUE.values() if kind.package in covered for item in _capabilities(kind)}
+        listed |= _RELEASED_REVISIONS
+    return frozenset({catalogue, *listed})

@@ -88,7 +88,7 @@ class OutputSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CostSpec:
-    """A loss of the model, which adds ``weight`` * loss to the total. ``target``: a dataset column; '' before analysis = :data:`TARGETS`."""
+    """A loss of the model, added to the total times ``weight``. ``target``: a dataset column; '' before analysis = :data:`TARGETS`."""
 
     name: str
     node_id: VNodeId

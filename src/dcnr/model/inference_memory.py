@@ -24,13 +24,9 @@ class InferenceMemory:
 
 
 def memory(
-    network: Network,
-    precision: str,
-    limits: Limits,
-    vnodes: Collection[VNodeId] | None = None,
-    positions: int = 0,
+    network: Network, precision: str, limits: Limits, vnodes: Collection[VNodeId] | None = None, positions: int = 0
 ) -> InferenceMemory:
-    """Estimate the memory to serve ``vnodes`` (``None`` = all) of a model as rewritten for serving. ``positions``: a fixed KV cache size."""
+    """Estimate the memory to serve ``vnodes`` (``None`` = all) of a rewritten model. ``positions``: a fixed KV cache size in tokens."""
     weights, position = serving_bytes(network, precision, vnodes)
     longest = kv_capacity(network.definition.inputs[0].shape[0])
     least = positions + longest if positions else 2 * min(longest, kv_capacity(limits.serving_positions_least))

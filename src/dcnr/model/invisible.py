@@ -36,7 +36,7 @@ def name_at(text: str, position: int) -> str:
 
 def cleaned(text: str, *, in_strings: bool = False) -> tuple[str, list[Invisible]]:
     """Returns YAML or TOML without invisible characters, and their locations. Comments are kept, and strings unless ``in_strings``."""
-    found: dict[int, Invisible] = {}
+    by_line: dict[int, Invisible] = {}
     lines = text.split("\n")
     for index, line in enumerate(lines):
         if line.isascii():
@@ -49,7 +49,7 @@ def cleaned(text: str, *, in_strings: bool = False) -> tuple[str, list[Invisible
                 if name := name_at(line, position):
                     is_space = unicodedata.category(line[position]) in _SPACES
                     problem = f"found {name}: {'replace it by a normal space' if is_space else 'delete it'}"
-                    found.setdefault(index, Invisible(line=index + 1, column=position + 1, problem=problem))
+                    by_line.setdefault(index, Invisible(line=index + 1, column=position + 1, problem=problem))
                     characters[position] = " " * is_space
         lines[index] = "".join(characters)
-    return "\n".join(lines), list(found.values())
+    return "\n".join(lines), list(by_line.values())

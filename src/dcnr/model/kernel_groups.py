@@ -9,7 +9,7 @@ Edges = Sequence[tuple[int, int]]
 
 
 class UnionFind:
-    """Union-find with path halving; the representative of a piece is its smallest member."""
+    """Disjoint sets of integers, with path halving. The representative of a set is its smallest member."""
 
     def __init__(self, count: int) -> None:
         self._parent = list(range(count))
@@ -47,7 +47,7 @@ def topological_order(count: int, edges: Edges) -> list[int]:
 
 
 def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
-    """One cycle among the positions that ``order`` left out, in the direction of its edges."""
+    """Returns a cycle, in edge order, among the nodes that the topological ``order`` left out."""
     left = set(range(count)).difference(order)
     before: dict[int, int] = {}
     for source, target in edges:

@@ -50,9 +50,7 @@ def serving_bytes(network: Network, precision: str, vnodes: Collection[VNodeId] 
         info = network.vnodes[vnode]
         kind = CATALOGUE[info.node.type]
         weights += size * sum(spec.elements for spec in info.parameters)
-        if (
-            info.tied_to is not None
-        ):  # A product needs the weight in another form than a table, so there are two copies.
+        if info.tied_to is not None:  # A matrix multiplication needs another layout than a lookup: two copies.
             shared = (spec for spec in network.vnodes[info.tied_to].parameters if spec.name == kind.tensor)
             weights += size * sum(spec.elements for spec in shared)
         if kind.name in ATTENTION and not kind.package:

@@ -27,7 +27,7 @@ class VNodeInfo:
     parameters: tuple[ParameterSpec, ...]
     """Parameters that this VNode owns, without a weight that is tied to another node's."""
     tied_to: VNodeId | None
-    """Holder of the weight that this node uses, if that is another node."""
+    """The VNode that owns ("holds") the weight to which this one is tied; ``None`` = it is not tied."""
     trainable: bool
     """Whether this VNode has parameters of its own that the optimizer updates."""
     group: int
@@ -103,7 +103,7 @@ class Network:
     gradient_edges: frozenset[int]
     """Edges that carry a gradient: they have a floating tensor, lead to a loss, and have a trainable parameter upstream."""
     gradient_uses: Mapping[VNodeId, tuple[VNodeId, ...]] = field(repr=False)
-    """Per holder, the VNodes that compute a gradient of its parameters, in the file's order; see :meth:`uses`."""
+    """For each VNode with trained parameters, the VNodes that compute their gradients, in the file's order."""
     gradient_vnodes: frozenset[VNodeId] = field(repr=False)
     """VNodes that compute the gradient of any weight, their own or a tied one."""
     metrics: Mapping[VNodeId, tuple[MetricSpec, ...]] = field(repr=False)
@@ -155,19 +155,19 @@ class Network:
         return tuple(tuple(members) for members in units.values())
 
     def upstream(self, vnodes: Iterable[VNodeId]) -> frozenset[VNodeId]:
-        """``vnodes`` and everything that they are computed from, holders of tied weights included."""
-        found: set[VNodeId] = set()
+        """Returns ``vnodes`` and all their ancestors in the graph, including the holders of tied weights."""
+        visited: set[VNodeId] = set()
         stack = list(vnodes)
         while stack:
             current = stack.pop()
-            if current in found:
+            if current in visited:
                 continue
-            found.add(current)
+            visited.add(current)
             info = self.vnodes[current]
             if info.tied_to is not None:
                 stack.append(info.tied_to)
             stack += [self.definition.edges[e].source for e in info.in_edges if e is not None]
-        return frozenset(found)
+        return frozenset(visited)
 
     def cost_targets(self) -> tuple[TensorSpec, ...]:
         """Returns the shape (without the batch axis) and dtype of each loss's target."""

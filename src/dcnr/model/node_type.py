@@ -36,7 +36,7 @@ AXES_MOST: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TensorSpec:
-    """Shape without the batch axis, and dtype (one of :data:`DTYPE_BYTES`)."""
+    """Type of a tensor in the graph: its shape without the batch axis, and its dtype (one of :data:`DTYPE_BYTES`)."""
 
     shape: tuple[int, ...]
     dtype: str
@@ -129,7 +129,7 @@ Weights = Mapping[str, Tensor]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """Context of one kernel call: all that a kernel may depend on besides tensors. It follows from the session's record, step and example."""
+    """Context of a kernel call: all that it may depend on besides tensors. It follows from the session's record, step and example."""
 
     vnode: VNodeId
     settings: Settings
@@ -214,7 +214,7 @@ class Example:
 
     config: Mapping[str, ConfigValue] = field(default_factory=dict)
     inputs: tuple[tuple[int, ...], ...] = ((3, 4),)
-    """Shapes per input slot."""
+    """Shape of the sample node's input at each slot, without the batch axis."""
     indexes: int = 0
     """Exclusive upper bound of integer inputs, such as token ids; 0 = the inputs are floating."""
     positive: bool = False
@@ -323,7 +323,7 @@ def taken(settings: Settings, inputs: Inputs) -> Inputs:
 
 
 def from_numpy(dtype: str) -> str:
-    """``dtype`` if numpy has it. bfloat16 becomes float32, which has all of its values."""
+    """Returns the numpy dtype that can hold ``dtype``: the same one, or float32 for bfloat16."""
     return "float32" if dtype == "bfloat16" else dtype
 
 
@@ -363,7 +363,7 @@ def all_alike(settings: Settings, inputs: Inputs) -> Inputs:
 
 
 def axis_of(found: TensorSpec, axis: int) -> int:
-    """``axis`` counted from the front. Raises :class:`Mismatch` if the tensor does not have it."""
+    """Returns ``axis`` as a non-negative index. Raises :class:`Mismatch` if the tensor does not have it."""
     rank = len(found.shape)
     if not -rank <= axis < rank:
         raise Mismatch(f"found input {found}, expected one with axis {axis} (the batch axis is not counted)")

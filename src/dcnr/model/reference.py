@@ -136,11 +136,7 @@ def as_markdown(kinds: Iterable[NodeType]) -> str:
             for kind in listed
         ),
     ]
-    parts = [
-        INTRODUCTION,
-        "\n".join(overview) + "\n",
-        *(_section(kind) for kind in listed),
-    ]
+    parts = [INTRODUCTION, "\n".join(overview) + "\n", *(_section(kind) for kind in listed)]
     return "\n".join(parts)
 
 

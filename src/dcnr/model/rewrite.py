@@ -68,12 +68,12 @@ def rewritten(network: Network, names: Collection[str]) -> Network:
 
 def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
     """Maps a rewritten model's state dict to the keys of the original. ``rows(tensor, first, last)`` slices along the first axis."""
-    found: dict[str, T] = {}
+    renamed: dict[str, T] = {}
     for vnode, info in network.vnodes.items():
         for spec in info.parameters:
             for node, tensor in as_nodes(network, vnode, spec, tensors[f"{vnode}.{spec.name}"], rows):
-                found[f"{node}.{spec.name}"] = tensor
-    return found
+                renamed[f"{node}.{spec.name}"] = tensor
+    return renamed
 
 
 def as_nodes(
@@ -89,13 +89,13 @@ def as_nodes(
 
 def computed_in(written: Network, run: Network) -> dict[VNodeId, tuple[VNodeId, str]]:
     """Maps each original node that was fused into another one to that node and the rewrite's name."""
-    found = {head: (stack, "attention_heads") for stack, heads in run.heads.items() for head in heads}
+    fused = {head: (stack, "attention_heads") for stack, heads in run.heads.items() for head in heads}
     for vnode, info in run.vnodes.items():
         if (info.node.type, written.vnodes[vnode].node.type) == ("tied_lm_head_ce", "cost"):
             head = _source(written, written.vnodes[vnode])
             assert head is not None
-            found[head.node.id] = (vnode, "tied_head")
-    return found
+            fused[head.node.id] = (vnode, "tied_head")
+    return fused
 
 
 # --- matching ------------------------------------------------------------------------------------------------
@@ -137,7 +137,7 @@ def _attention_heads(network: Network) -> _GraphEdit:
             continue
         stack = network.vnodes[node.id]
         heads = [network.vnodes[vnode] for vnode in _stacked(network, node.id)]
-        if len(heads) < len(stack.inputs) or not _alike(network, stack, heads) or named & {h.node.id for h in heads}:
+        if len(heads) < len(stack.inputs) or not _can_fuse(network, stack, heads) or named & {h.node.id for h in heads}:
             continue
         settings = heads[0].settings
         config: dict[str, ConfigValue] = {
@@ -165,7 +165,7 @@ def _attention_heads(network: Network) -> _GraphEdit:
     return _GraphEdit(nodes=nodes, edges=edges)
 
 
-def _alike(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
+def _can_fuse(network: Network, stack: VNodeInfo, heads: Sequence[VNodeInfo]) -> bool:
     """Whether heads can be fused: equal settings, their stack's kernel group, one common input, and no reader but the stack."""
     first = heads[0]
     if first.node.type != "attention_head" or stack.settings["axis"] not in (-1, len(stack.outputs[0].shape) - 1):

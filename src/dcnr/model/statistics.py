@@ -66,13 +66,7 @@ def figures(network: Network, *, rows: int, window: int, optimizer: str, momentu
 
         def need(training: bool) -> Memory:
             return memory(
-                network,
-                members,
-                rows=rows,
-                window=window,
-                training=training,
-                optimizer=optimizer,
-                momentum=momentum,
+                network, members, rows=rows, window=window, training=training, optimizer=optimizer, momentum=momentum
             )
 
         return HostFigures(

@@ -51,10 +51,7 @@ COMMON_KEYS: Final[tuple[Key, ...]] = (
     ),
     Key(name="init_std", kind="float", default=INIT_STD, least=0.0, about="Standard deviation of `init: normal`."),
     Key(
-        name="precision",
-        kind="str",
-        choices=PRECISIONS,
-        about="Sets both of the next two keys. Default: the model's.",
+        name="precision", kind="str", choices=PRECISIONS, about="Sets both of the next two keys. Default: the model's."
     ),
     Key(name="param_precision", kind="str", choices=PRECISIONS, about="Precision of the weights."),
     Key(
@@ -111,7 +108,7 @@ def register(kinds: Iterable[NodeType]) -> None:
     Raises ``ValueError`` for a type without ``package`` and for a name that is taken. Built-in types that are newer than the first release
     give way, so that no new version takes a name from a package.
     """
-    found, by_any_name = dict(_types), dict(_by_any_name)
+    types, by_any_name = dict(_types), dict(_by_any_name)
     for kind in sorted(kinds, key=lambda kind: kind.name):
         if not kind.package:
             raise ValueError(f"node type {kind.name!r}: found no package, expected its name and version")
@@ -122,12 +119,12 @@ def register(kinds: Iterable[NodeType]) -> None:
             if taken.package or name in RELEASED_NAMES:
                 raise ValueError(f"node type {kind.name!r} of {kind.package}: found the name {name!r} taken")
             if name == taken.name:
-                del found[name]
+                del types[name]
             for lost in (taken.name, *taken.aliases) if name == taken.name else (name,):
                 by_any_name.pop(lost, None)
-        found[kind.name] = kind
+        types[kind.name] = kind
         by_any_name.update(dict.fromkeys((kind.name, *kind.aliases), kind))
-    for table, entries in ((_types, found), (_by_any_name, by_any_name)):
+    for table, entries in ((_types, types), (_by_any_name, by_any_name)):
         table.clear()
         table.update(entries)
 
@@ -179,7 +176,7 @@ def nearest(name: str, known: Sequence[str], otherwise: str = "") -> str:
 
 
 def fewer(names: list[str], most: int = NAMED_MOST) -> list[str]:
-    """The names, without the middle ones if there are more than ``most``."""
+    """Shortens a list of names for a message to about ``most``, by leaving out the middle ones."""
     if len(names) <= most:
         return names
     half = most // 2
@@ -216,12 +213,12 @@ def _convert(key: Key, value: ConfigValue) -> ConfigValue:
             expected = f"one to {AXES_MOST} integers, as in [2, -1]"
             if key.count is not None:
                 lengths, expected = (key.count,), f"an integer or a list of {key.count}"
-            found = tuple(_integer(item.strip() if isinstance(item, str) else item, expected) for item in listed)
-            if key.count is not None and len(found) == 1:
-                found *= key.count
-            if len(found) not in lengths or any(abs(item) > DIMENSION_MOST for item in found):
+            numbers = tuple(_integer(item.strip() if isinstance(item, str) else item, expected) for item in listed)
+            if key.count is not None and len(numbers) == 1:
+                numbers *= key.count
+            if len(numbers) not in lengths or any(abs(item) > DIMENSION_MOST for item in numbers):
                 raise ValueError(expected)
-            return found
+            return numbers
         case "float":
             if not isinstance(value, str | int | float) or isinstance(value, bool):
                 raise ValueError("a number")

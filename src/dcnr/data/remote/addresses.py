@@ -62,30 +62,30 @@ class Permission:
         # Where all hosts must be named, the name alone does not allow that it leads into this machine's network one day.
         needed = address if self.only else host
         if kind and not self.names(needed, port):
-            found = address if host == address else f"{host} has the address {address}, which"
-            raise Refused(f"{uri}: {found} is {kind}: only --data-from {quote(needed)} allows to read from there")
+            subject = address if host == address else f"{host} has the address {address}, which"
+            raise Refused(f"{uri}: {subject} is {kind}: only --data-from {quote(needed)} allows to read from there")
 
 
 def special(address: str) -> str:
     """Describes a non-public IP address, such as "a loopback address"; '' for a public one."""
-    found = ipaddress.ip_address(address)
-    if isinstance(found, ipaddress.IPv6Address):
+    ip = ipaddress.ip_address(address)
+    if isinstance(ip, ipaddress.IPv6Address):
         # These contain an IPv4 address, which the connection may reach in the end.
-        inner = [found.ipv4_mapped, found.sixtofour, *(found.teredo or ())]
-        if found in _NAT64:
-            inner.append(ipaddress.IPv4Address(int(found) & 0xFFFFFFFF))
+        inner = [ip.ipv4_mapped, ip.sixtofour, *(ip.teredo or ())]
+        if ip in _NAT64:
+            inner.append(ipaddress.IPv4Address(int(ip) & 0xFFFFFFFF))
         for one in inner:
             if one is not None and (kind := special(str(one))):
                 return kind
-        if found.ipv4_mapped is not None or found in _NAT64:
+        if ip.ipv4_mapped is not None or ip in _NAT64:
             return ""
     for kind, applies in (
-        ("unspecified", found.is_unspecified),
-        ("a loopback address", found.is_loopback),
-        ("a link-local address", found.is_link_local),
-        ("a multicast address", found.is_multicast),
-        ("a private address", found.is_private or any(found in network for network in _INTERNAL)),
-        ("a reserved address", found.is_reserved or not found.is_global),
+        ("unspecified", ip.is_unspecified),
+        ("a loopback address", ip.is_loopback),
+        ("a link-local address", ip.is_link_local),
+        ("a multicast address", ip.is_multicast),
+        ("a private address", ip.is_private or any(ip in network for network in _INTERNAL)),
+        ("a reserved address", ip.is_reserved or not ip.is_global),
     ):
         if applies:
             return kind

@@ -28,17 +28,17 @@ class BlockCache:
     def read(self, file: OriginFile, block_bytes: int, start: int, length: int) -> bytes:
         """Read a byte range, fetching adjacent missing blocks in one request. Raises :class:`CorruptObject` if the file has changed."""
         first, end = start // block_bytes, -(-(start + length) // block_bytes)
-        found = {number: self._find(file.blocks[number]) for number in range(first, end)}
-        missing = [number for number, block in found.items() if block is None]
+        blocks = {number: self._find(file.blocks[number]) for number in range(first, end)}
+        missing = [number for number, block in blocks.items() if block is None]
         while missing:
             run = next((n for n in range(len(missing)) if missing[n] != missing[0] + n), len(missing))
             begin = missing[0] * block_bytes
             stop = min(file.size, (missing[0] + run) * block_bytes)
             data = self._read(file.uri, file.size, begin, stop - begin)
             for place, number in enumerate(missing[:run]):
-                found[number] = self._checked(file, number, data[place * block_bytes : (place + 1) * block_bytes])
+                blocks[number] = self._checked(file, number, data[place * block_bytes : (place + 1) * block_bytes])
             del missing[:run]
-        joined = b"".join(block for block in found.values() if block is not None)
+        joined = b"".join(block for block in blocks.values() if block is not None)
         return joined[start - first * block_bytes :][:length]
 
     def _checked(self, file: OriginFile, number: int, block: bytes) -> bytes:

@@ -26,17 +26,17 @@ _PART_BYTES = 8 << 20
 
 def _parts(uri: str) -> tuple[str, str]:
     """Split an S3 URI into bucket and object name. Raises :class:`UsageError`."""
-    found = _BUCKET.fullmatch(uri)
-    if found is None:
+    match = _BUCKET.fullmatch(uri)
+    if match is None:
         raise UsageError(f"{uri}: expected s3://BUCKET/NAME, with a bucket of 3 to 63 small letters and digits")
-    return found[1], unquote(found[2] or "").strip("/")
+    return match[1], unquote(match[2] or "").strip("/")
 
 
 class Buckets:
     """Blocking, thread-safe reader of ``s3://BUCKET/NAME`` URIs."""
 
     def __init__(self, environment: Mapping[str, str], limits: Limits) -> None:
-        """``environment`` has the ``AWS_`` variables. obstore reads the keys from the process's environment."""
+        """``environment`` has the ``AWS_`` variables. obstore reads the credentials from the process's environment itself."""
         self._environment = environment
         self._limits = limits
         self._stores: dict[str, obstores.S3Store] = {}
@@ -104,13 +104,15 @@ class Buckets:
         except BaseError as error:
             raise self._error(uri, error) from error
 
-    def _source(self, store: obstores.S3Store, bucket: str, found: obstore.ObjectMeta, name: str) -> RemoteFile:
-        path, size = found["path"], found["size"]
+    def _source(self, store: obstores.S3Store, bucket: str, metadata: obstore.ObjectMeta, name: str) -> RemoteFile:
+        path, size = metadata["path"], metadata["size"]
         uri = f"s3://{bucket}/{quote(path)}"
 
         def read(start: int, length: int) -> bytes:
             # All parts must be of the object that was found at first.
-            return self._read(store, uri, path, {"range": (start, start + length), "if_match": found["e_tag"]}, length)
+            return self._read(
+                store, uri, path, {"range": (start, start + length), "if_match": metadata["e_tag"]}, length
+            )
 
         def chunks() -> Iterator[bytes]:
             # In parts, so that each has its own time limit.

@@ -19,7 +19,7 @@ _SERVERS_KEPT = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Silence:
+class _Circuit:
     failures: int
     until: float
 
@@ -28,41 +28,41 @@ class CircuitBreaker:
     """Thread-safe wrapper of a range reader that fails fast for a server that has recently timed out several times."""
 
     def __init__(self, read: Read, limits: Limits, clock: Callable[[], float] = time.monotonic) -> None:
-        """``clock`` returns seconds."""
+        """``read`` is the range reader to protect; ``clock`` returns monotonic seconds."""
         self._read = read
         self._limits = limits
         self._clock = clock
-        self._silent: OrderedDict[str, _Silence] = OrderedDict()
+        self._circuits: OrderedDict[str, _Circuit] = OrderedDict()
         self._lock = Lock()
 
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
         """Read a byte range of a remote file. Raises :class:`Unavailable` at once while the server's circuit is open."""
-        server, begun = server_of(uri), self._clock()
-        silence = self._silent.get(server)
-        if silence is not None and silence.failures >= FAILURES and begun < silence.until:
+        server, started = server_of(uri), self._clock()
+        circuit = self._circuits.get(server)
+        if circuit is not None and circuit.failures >= FAILURES and started < circuit.until:
             raise Unavailable(
-                f"{uri}: {server} has not answered in time, so it is not asked for {silence.until - begun:.0f} s"
+                f"{uri}: {server} has not answered in time, so it is not asked for {circuit.until - started:.0f} s"
             )
         try:
             data = self._read(uri, size, start, length)
         except Unavailable:
             now = self._clock()
             # A quick failure delays nobody, and may concern one file only.
-            if now - begun >= self._limits.store_request_timeout_s / 2:
-                self._note(server, now)
+            if now - started >= self._limits.store_request_timeout_s / 2:
+                self._record_timeout(server, now)
             raise
         with self._lock:
-            self._silent.pop(server, None)
+            self._circuits.pop(server, None)
         return data
 
-    def _note(self, server: str, now: float) -> None:
+    def _record_timeout(self, server: str, now: float) -> None:
         with self._lock:
-            before = self._silent.pop(server, None)
-            self._silent[server] = _Silence(
+            before = self._circuits.pop(server, None)
+            self._circuits[server] = _Circuit(
                 failures=1 if before is None else before.failures + 1, until=now + self._limits.silent_server_s
             )
-            if len(self._silent) > _SERVERS_KEPT:
-                self._silent.popitem(last=False)
+            if len(self._circuits) > _SERVERS_KEPT:
+                self._circuits.popitem(last=False)
 
 
 def server_of(uri: str) -> str:

@@ -78,7 +78,7 @@ class DirectTransfer:
         self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.replica_holder_distrust_s
 
     async def _in_time(self, ref: RowsRef) -> list[ColumnData] | None:
-        """The rows, or ``None`` if they may not be read from here or do not arrive in time."""
+        """Read rows directly, with a timeout. ``None`` if their server is not allowed, or if they do not arrive in time."""
         reading = asyncio.create_task(self._read(ref))
         try:
             await asyncio.wait({reading}, timeout=self._limits.direct_timeout_s)

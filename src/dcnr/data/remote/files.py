@@ -121,12 +121,12 @@ class Sources:
                 unused = [*selected.unused]
             for number, item in enumerate(given if selected is None else ()):
                 folder = Path(scratch) / str(number)
-                layout, found = self._found(item, folder, names, uris, progress)
+                layout, local = self._found(item, folder, names, uris, progress)
                 if layout is None:
-                    train.extend(_readable(path, folder, names) for path in found.values())
+                    train.extend(_readable(path, folder, names) for path in local.values())
                 else:
-                    train.extend(_readable(found[name], folder, names) for name in layout.train)
-                    validation.extend(_readable(found[name], folder, names) for name in layout.validation)
+                    train.extend(_readable(local[name], folder, names) for name in layout.train)
+                    validation.extend(_readable(local[name], folder, names) for name in layout.validation)
                     unused.extend(layout.unused)
                 if number == 0 and (layout is not None or _is_uri(item)):
                     default = _default_name(item, layout is not None)
@@ -229,11 +229,11 @@ def _selected(given: Sequence[str | Path]) -> Splits | None:
     # The folders above the files may have any name.
     above = os.path.commonpath([os.path.dirname(os.path.abspath(file)) for file in files])
     named = {PurePath(os.path.relpath(os.path.abspath(file), above)).as_posix(): file for file in files}
-    found = splits(above, list(named), selected=True)
-    if found is None:
+    layout = splits(above, list(named), selected=True)
+    if layout is None:
         return None
     train, validation, unused = (
-        tuple(named[name] for name in part) for part in (found.train, found.validation, found.unused)
+        tuple(named[name] for name in part) for part in (layout.train, layout.validation, layout.unused)
     )
     return Splits(train=train, validation=validation, unused=unused)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 UNKNOWN = -1
-"""The size of a file whose server does not tell it."""
+"""Sentinel for the size of a file whose server does not report it."""
 CHUNK_BYTES = 1 << 20
 
 

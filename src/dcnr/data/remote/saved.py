@@ -27,7 +27,7 @@ def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
     """
     if alone := _shards(folder, read, place):
         return alone
-    found: dict[str, str] = {}
+    files: dict[str, str] = {}
     for split in _listed(read(place + SPLITS), "splits"):
         shards = _shards(folder, read, f"{place}{split}/")
         if not shards:
@@ -35,8 +35,8 @@ def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
                 f"{folder}: {place}{SPLITS} names the split {split!r}, but {place}{split}/{STATE} is missing or names no files: "
                 "copy or save the dataset again"
             )
-        found |= shards
-    return found
+        files |= shards
+    return files
 
 
 def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
@@ -44,24 +44,24 @@ def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
 
     Raises :class:`InvalidData` if a file of a saved dataset is missing.
     """
-    found = {name: name for name in names}
-    if not any(name.endswith(".arrow") for name in found):
-        return found
-    existing = frozenset(found)
+    files = {name: name for name in names}
+    if not any(name.endswith(".arrow") for name in files):
+        return files
+    existing = frozenset(files)
     for name in sorted(existing, key=lambda name: (name.count("/"), name)):
         place = name[: name.rfind("/") + 1]
         # A description below a saved dataset has been left out.
-        if name not in found or name[len(place) :] not in (STATE, SPLITS):
+        if name not in files or name[len(place) :] not in (STATE, SPLITS):
             continue
         saved = saved_files(folder, read, place)
         if missing := [file for file in saved.values() if file not in existing]:
             raise InvalidData(f"{folder}: found {name}, but not {missing[0]}: a part of the dataset is missing")
         if saved:
-            others = {other: file for other, file in found.items() if not other.startswith(place)}
-            found = {**others, name: name, **saved}
-        elif any(other.endswith(".arrow") and other[: other.rfind("/") + 1] == place for other in found):
+            others = {other: file for other, file in files.items() if not other.startswith(place)}
+            files = {**others, name: name, **saved}
+        elif any(other.endswith(".arrow") and other[: other.rfind("/") + 1] == place for other in files):
             raise InvalidData(f"{folder}: {name} does not name the files of the dataset: save it again")
-    return found
+    return files
 
 
 def check_selected(paths: Iterable[str]) -> None:
@@ -105,8 +105,8 @@ def _shards(folder: str, read: Read, place: str) -> dict[str, str]:
 def _listed(data: bytes | None, key: str) -> list[Any]:
     """Returns the list under ``key`` of a JSON object; empty if there is none."""
     try:
-        found = json.loads(data or b"{}")
+        document = json.loads(data or b"{}")
     except (ValueError, RecursionError):
         return []
-    values = found.get(key) if isinstance(found, dict) else None
+    values = document.get(key) if isinstance(document, dict) else None
     return values if isinstance(values, list) else []

@@ -40,7 +40,7 @@ class ShardCache:
         self._most = most_bytes
         self._share = share
         self._free = free
-        self._sizes = _found(path)
+        self._sizes = _scan_folder(path)
         self._unchecked = set(self._sizes)
         """Shards left by an earlier process, whose hashes are verified at first use: a power failure may have damaged them."""
         self._unwritten: tuple[Sha256, bytes] | None = None
@@ -122,14 +122,14 @@ class ShardCache:
                 return True
 
 
-def _found(path: Path) -> OrderedDict[Sha256, int]:
+def _scan_folder(path: Path) -> OrderedDict[Sha256, int]:
     """Returns the sizes of the shards in a folder, oldest first, and deletes incomplete files."""
-    found: list[tuple[int, Sha256, int]] = []
+    entries: list[tuple[int, Sha256, int]] = []
     for file in path.iterdir() if path.is_dir() else ():
         with suppress(OSError):
             if is_sha256(file.name):
                 status = file.stat()
-                found.append((status.st_mtime_ns, Sha256(file.name), status.st_size))
+                entries.append((status.st_mtime_ns, Sha256(file.name), status.st_size))
             else:
                 file.unlink()
-    return OrderedDict((sha256, size) for _, sha256, size in sorted(found))
+    return OrderedDict((sha256, size) for _, sha256, size in sorted(entries))

@@ -51,31 +51,31 @@ def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Spli
     if kinds == {"text"} and len(data) < sum(not _is_note(name) for name in names):
         return None  # Other files may be text, too.
     described = any(PurePosixPath(name).name in _DESCRIPTIONS for name in names)
-    found: dict[str, list[str]] = {}
+    by_split: dict[str, list[str]] = {}
     places: set[str] = set()
     for name in data:
         split, place = _split_of(PurePosixPath(name))
         if not split:
             return None
-        found.setdefault(split, []).append(name)
+        by_split.setdefault(split, []).append(name)
         places.add(place)
     numbered = {name: match for name in data if (match := _NUMBERED.fullmatch(PurePosixPath(name).stem))}
     if not selected:
         for name, match in numbered.items():
             _check_complete(folder, name, match, frozenset(data))
     # Without other signs, names such as train and test say what the files are, but a single one may mean anything.
-    if not found or not (((described or numbered) and kinds != {"text"} and not selected) or len(found) > 1):
+    if not by_split or not (((described or numbered) and kinds != {"text"} and not selected) or len(by_split) > 1):
         return None
     if len(places) > 1 and kinds <= {"parquet", "arrow"}:
         if "." in places:  # It is no folder that could be named.
             places = {str(PurePosixPath(name).parent) for name in data}
         raise UsageError(f"{folder}: found several datasets, in {', '.join(sorted(places))}: name one of these folders")
-    test = tuple(found.get("test", ()))
-    validation = tuple(found.get("validation", ()))
-    if "train" not in found:
+    test = tuple(by_split.get("test", ()))
+    validation = tuple(by_split.get("validation", ()))
+    if "train" not in by_split:
         # The user may have named the folder of a single split.
-        return Splits(train=validation + test, validation=(), unused=()) if len(found) == 1 else None
-    return Splits(train=tuple(found["train"]), validation=validation or test, unused=test if validation else ())
+        return Splits(train=validation + test, validation=(), unused=()) if len(by_split) == 1 else None
+    return Splits(train=tuple(by_split["train"]), validation=validation or test, unused=test if validation else ())
 
 
 def _split_of(path: PurePosixPath) -> tuple[str, str]:
@@ -88,8 +88,8 @@ def _split_of(path: PurePosixPath) -> tuple[str, str]:
     split = _SPLITS.get(numbered[1] if numbered else stem, "")
     # An npy file is one column, with the name of the file.
     if not split and path.suffix.lower() != ".npy":
-        found = {_SPLITS[word] for word in re.findall("[a-z]+", stem) if word in _SPLITS and word != "data"}
-        split = found.pop() if len(found) == 1 else ""
+        named = {_SPLITS[word] for word in re.findall("[a-z]+", stem) if word in _SPLITS and word != "data"}
+        split = named.pop() if len(named) == 1 else ""
     return split, str(path.parent)
 
 

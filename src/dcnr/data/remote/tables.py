@@ -65,7 +65,7 @@ class RemoteTables:
         self._reading: WeakValueDictionary[frozenset[str], asyncio.Lock] = WeakValueDictionary()
         """One lock per set of servers: one shard is built from them at a time, so that a slow server delays only its own tables."""
         self._making: set[asyncio.Task[bytes]] = set()
-        self._marks: OrderedDict[str, bytes] = OrderedDict()
+        self._bitmaps: OrderedDict[str, bytes] = OrderedDict()
         """LRU cache of the bitmaps of held-out rows by sha256. Every shard of a dataset needs its bitmap."""
 
     async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
@@ -73,9 +73,9 @@ class RemoteTables:
 
         Raises :class:`CorruptObject` if the file has changed, :class:`Refused` if access is denied, :class:`StoreUnavailable` for now.
         """
-        found = await asyncio.to_thread(self._kept.read, sha256, start, length)
-        if found is not None:
-            return found
+        cached = await asyncio.to_thread(self._kept.read, sha256, start, length)
+        if cached is not None:
+            return cached
         lock = self._lock(manifest)
         await lock.acquire()
         # The caller may time out, but will retry, so the shard is built regardless.
@@ -95,7 +95,7 @@ class RemoteTables:
         try:
             data = await asyncio.to_thread(self._kept.read, sha256, 0, None)
             if data is None:
-                data = await self._made(manifest, sha256)
+                data = await self._build(manifest, sha256)
             return data
         finally:
             lock.release()
@@ -113,17 +113,17 @@ class RemoteTables:
         for column in columns:
             if loop.time() < end:
                 async with self._lock(manifest):
-                    await self._tried(manifest, read_some, self._blocks, manifest.origin, column, self._limits)
+                    await self._with_retries(manifest, read_some, self._blocks, manifest.origin, column, self._limits)
 
-    async def _made(self, manifest: Manifest, sha256: Sha256) -> bytes:
+    async def _build(self, manifest: Manifest, sha256: Sha256) -> bytes:
         """Build a shard, verify its hash and cache it."""
         assert manifest.origin is not None
-        found = next(((run, at) for run in runs(manifest) for at, p in enumerate(run) if p.sha256 == sha256), None)
-        if found is None:
+        location = next(((run, at) for run in runs(manifest) for at, p in enumerate(run) if p.sha256 == sha256), None)
+        if location is None:
             raise InvalidData(f"dataset {manifest.name!r} has no shard {sha256}")
-        run, at = found
+        run, at = location
         maker = ShardMaker(self._blocks, manifest.origin, await self._bits(manifest.origin), self._limits)
-        data = await self._tried(manifest, maker.make, run[at])
+        data = await self._with_retries(manifest, maker.make, run[at])
         if hashlib.sha256(data).hexdigest() != sha256:
             raise CorruptObject(
                 f"dataset {manifest.name!r}: column {run[at].column.name!r} has other values than the manifest says"
@@ -138,7 +138,7 @@ class RemoteTables:
                 break
         self._kept.keep(run[at].sha256, data)
 
-    async def _tried(self, manifest: Manifest, read: Callable[..., _T], *arguments: Any) -> _T:
+    async def _with_retries(self, manifest: Manifest, read: Callable[..., _T], *arguments: Any) -> _T:
         """Call ``read`` in a worker thread, with retries."""
         loop = asyncio.get_running_loop()
         for attempt in range(1, _ATTEMPTS + 1):
@@ -157,15 +157,15 @@ class RemoteTables:
     async def _bits(self, origin: Origin) -> bytes:
         if not origin.held_out:
             return b""
-        if origin.held_out in self._marks:
-            self._marks.move_to_end(origin.held_out)
-            return self._marks[origin.held_out]
+        if origin.held_out in self._bitmaps:
+            self._bitmaps.move_to_end(origin.held_out)
+            return self._bitmaps[origin.held_out]
         bits = await self._held_out(origin.held_out)
         if len(bits) != origin.held_out_bytes or hashlib.sha256(bits).hexdigest() != origin.held_out:
             raise CorruptObject(f"{origin.held_out} is damaged: it should say which rows are held out")
-        self._marks[origin.held_out] = bits
-        while len(self._marks) > 1 and sum(map(len, self._marks.values())) > self._limits.shard_cache_bytes:
-            self._marks.popitem(last=False)
+        self._bitmaps[origin.held_out] = bits
+        while len(self._bitmaps) > 1 and sum(map(len, self._bitmaps.values())) > self._limits.shard_cache_bytes:
+            self._bitmaps.popitem(last=False)
         return bits
 
 

@@ -43,8 +43,8 @@ class WebPage(Unavailable):
 
 def resolved(host: str, port: int) -> list[str]:
     """Resolve a host name with the system's resolver. Raises ``OSError``."""
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(one[4][0]) for one in found))
+    entries = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(one[4][0]) for one in entries))
 
 
 def shown(uri: str) -> str:
@@ -63,14 +63,14 @@ class Web:
     def open(self, uri: str) -> RemoteFile:
         """Probe a file's size and range support. Raises :class:`UsageError` for an invalid URI, :class:`Refused`, :class:`Unavailable`."""
         where = shown(uri)
-        with self._requested(uri, {"Range": "bytes=0-0"}) as answer:
+        with self._requested(uri, {"Range": "bytes=0-0"}) as response:
             size, ranges = UNKNOWN, False
-            if found := _RANGE.fullmatch(answer.headers.get("Content-Range", "")):
-                size, ranges = int(found[3]), answer.status == http.client.PARTIAL_CONTENT
-            elif answer.status != http.client.PARTIAL_CONTENT and answer.length is not None:
-                size = answer.length  # The length of a partial response says nothing about the file.
+            if content_range := _RANGE.fullmatch(response.headers.get("Content-Range", "")):
+                size, ranges = int(content_range[3]), response.status == http.client.PARTIAL_CONTENT
+            elif response.status != http.client.PARTIAL_CONTENT and response.length is not None:
+                size = response.length  # The length of a partial response says nothing about the file.
             name = PurePosixPath(unquote(urlsplit(uri).path)).name or urlsplit(uri).netloc
-            _check_kind(where, name, answer)
+            _check_kind(where, name, response)
 
         def chunks() -> Iterator[bytes]:
             return self._chunks(uri, size)
@@ -83,38 +83,38 @@ class Web:
     def read(self, uri: str, size: int, start: int, length: int) -> bytes:
         """Read a byte range of a file that had ``size`` bytes. Raises the errors of :class:`RemoteFile`."""
         where = shown(uri)
-        with self._requested(uri, {"Range": f"bytes={start}-{start + length - 1}"}) as answer:
-            found = _RANGE.fullmatch(answer.headers.get("Content-Range", ""))
-            if answer.status != http.client.PARTIAL_CONTENT or found is None:
+        with self._requested(uri, {"Range": f"bytes={start}-{start + length - 1}"}) as response:
+            content_range = _RANGE.fullmatch(response.headers.get("Content-Range", ""))
+            if response.status != http.client.PARTIAL_CONTENT or content_range is None:
                 raise Unavailable(f"{where}: the server does not send parts of files")
-            if int(found[3]) != size:
-                raise CorruptObject(f"{where}: the file has changed: it has {found[3]} bytes, expected {size}")
-            if found[1] is None or int(found[1]) != start:
+            if int(content_range[3]) != size:
+                raise CorruptObject(f"{where}: the file has changed: it has {content_range[3]} bytes, expected {size}")
+            if content_range[1] is None or int(content_range[1]) != start:
                 raise Unavailable(f"{where}: the server sends another part of the file than was requested")
-            data = b"".join(self._body(where, answer, length))
+            data = b"".join(self._body(where, response, length))
         if len(data) != length:
-            raise Unavailable(f"{where}: the answer ended after {len(data)} of {length} bytes")
+            raise Unavailable(f"{where}: the response ended after {len(data)} of {length} bytes")
         return data
 
     def _chunks(self, uri: str, size: int) -> Iterator[bytes]:
         where = shown(uri)
         arrived = 0
-        with self._requested(uri, {}) as answer:
-            if size != UNKNOWN and answer.length not in (None, size):
-                raise CorruptObject(f"{where}: the file has changed: it has {answer.length} bytes, expected {size}")
-            for chunk in self._body(where, answer, size):
+        with self._requested(uri, {}) as response:
+            if size != UNKNOWN and response.length not in (None, size):
+                raise CorruptObject(f"{where}: the file has changed: it has {response.length} bytes, expected {size}")
+            for chunk in self._body(where, response, size):
                 arrived += len(chunk)
                 yield chunk
         if size not in (UNKNOWN, arrived):
-            raise Unavailable(f"{where}: the answer ended after {arrived} of {size} bytes")
+            raise Unavailable(f"{where}: the response ended after {arrived} of {size} bytes")
 
-    def _body(self, where: str, answer: http.client.HTTPResponse, size: int) -> Iterator[bytes]:
+    def _body(self, where: str, response: http.client.HTTPResponse, size: int) -> Iterator[bytes]:
         """Yields at most ``size`` bytes of a response body. Raises :class:`Unavailable` if the server is too slow or silent."""
         end = time.monotonic() + self._limits.transfer_timeout_s
         arrived = 0
         try:
             while size == UNKNOWN or arrived < size:
-                chunk = answer.read1(CHUNK_BYTES if size == UNKNOWN else min(CHUNK_BYTES, size - arrived))
+                chunk = response.read1(CHUNK_BYTES if size == UNKNOWN else min(CHUNK_BYTES, size - arrived))
                 if not chunk:
                     return
                 arrived += len(chunk)
@@ -134,15 +134,15 @@ class Web:
                 path = quote(parts.path or "/", safe="/%:@!$&'()*+,;=~") + (f"?{parts.query}" if parts.query else "")
                 try:
                     connection.request("GET", path, headers={"Accept-Encoding": "identity", "Accept": "*/*", **headers})
-                    answer = connection.getresponse()
+                    response = connection.getresponse()
                 except (OSError, ValueError, http.client.HTTPException) as error:
                     raise Unavailable(f"{where}: {_cause(error)}") from error
-                with answer:  # Closing the connection would not close it.
-                    if answer.status not in _REDIRECTS:
-                        _check_status(where, answer.status)
-                        yield answer
+                with response:  # Closing the connection would not close it.
+                    if response.status not in _REDIRECTS:
+                        _check_status(where, response.status)
+                        yield response
                         return
-                    following = urljoin(uri, answer.headers.get("Location", ""))
+                    following = urljoin(uri, response.headers.get("Location", ""))
             if urlsplit(following).scheme == "http" and parts.scheme == "https":
                 raise Refused(f"{where}: the server redirects from https to {shown(following)}, which is not encrypted")
             uri = following
@@ -168,14 +168,14 @@ class Web:
         failure: OSError | None = None
         for address in addresses:
             try:
-                line = socket.create_connection((address, port), self._limits.store_request_timeout_s)
+                sock = socket.create_connection((address, port), self._limits.store_request_timeout_s)
                 if secure:
-                    line = secure.wrap_socket(line, server_hostname=host)
+                    sock = secure.wrap_socket(sock, server_hostname=host)
             except OSError as error:
                 failure = error
                 continue
             # With a socket, http.client opens no connection of its own.
-            connection.sock = line
+            connection.sock = sock
             connection.auto_open = 0
             return connection
         raise Unavailable(f"{where}: {_cause(failure)}") from failure
@@ -203,12 +203,12 @@ def _check_status(where: str, status: int) -> None:
         raise Unavailable(f"{where}: the server answers {status}")
 
 
-def _check_kind(where: str, name: str, answer: http.client.HTTPResponse) -> None:
+def _check_kind(where: str, name: str, response: http.client.HTTPResponse) -> None:
     """Refuse a compressed response or an HTML page in place of the file, which would be tokenized as text."""
-    packed = answer.headers.get("Content-Encoding", "identity").lower()
+    packed = response.headers.get("Content-Encoding", "identity").lower()
     if packed != "identity" and not name.lower().endswith(_PACKED):
         raise Unavailable(f"{where}: the server sends the file compressed ({packed}), although it was asked not to")
-    kind = answer.headers.get_content_type()
+    kind = response.headers.get_content_type()
     if kind in ("text/html", "application/xhtml+xml") and not name.lower().endswith(_PAGES):
         raise WebPage(
             f"{where}: the server sends a web page, not a file: give the address of the file itself (often named 'raw' or "

@@ -51,9 +51,11 @@ def left_out(column: str, text: str) -> str:
 
 def alike(labels: Iterable[str]) -> str:
     """Lists the labels that differ only in case, width, spaces or final periods, and may mean one class; '' = none."""
-    meant: dict[str, list[str]] = {}
+    by_spelling: dict[str, list[str]] = {}
     for label in labels:
-        meant.setdefault("".join(unicodedata.normalize("NFKC", label).casefold().split()).rstrip("."), []).append(label)
-    groups = [" and ".join(map(repr, found)) for found in meant.values() if len(found) > 1]
+        by_spelling.setdefault("".join(unicodedata.normalize("NFKC", label).casefold().split()).rstrip("."), []).append(
+            label
+        )
+    groups = [" and ".join(map(repr, group)) for group in by_spelling.values() if len(group) > 1]
     more = f", and {len(groups) - SHOWN_GROUPS:,} other groups" if len(groups) > SHOWN_GROUPS else ""
     return f"{', '.join(groups[:SHOWN_GROUPS])}{more}" if groups else ""

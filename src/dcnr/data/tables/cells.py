@@ -131,10 +131,10 @@ class Cells:
         return self._thousands > 0 and not self.shows_decimal
 
     def check_marks(self) -> None:
-        """Raises :class:`UnclearNumber` if marks may separate thousands, and no larger number lacks a separator."""
+        """Raises :class:`UnclearNumber` if the points or commas may be thousands separators, and no large number lacks one."""
         if self.may_have_thousands and not self._has_large:
             raise UnclearNumber(
-                f"{self._place(found := self._first['thousands'])}: found {found[1]!r}, which may be a whole number with a "
+                f"{self._place(cell := self._first['thousands'])}: found {cell[1]!r}, which may be a whole number with a "
                 f"separator of thousands: write it without one; if the {'comma' if self._decimal == ',' else 'point'} is a "
                 f"decimal mark, say so by `dcnr data add --dtype {quote(f'{self._column}=float32')}`"
             )
@@ -147,10 +147,10 @@ class Cells:
 
         for position in map(int, np.flatnonzero(np.abs(values) > _FLOAT32_MOST)):
             # The text "inf" is allowed, but 1e400 is too large.
-            if any(map(str.isdigit, (found := cell(position))[1])):
-                self._first.setdefault("beyond float32", found)
+            if any(map(str.isdigit, (entry := cell(position))[1])):
+                self._first.setdefault("beyond float32", entry)
                 if np.isinf(values[position]):
-                    self._first.setdefault("beyond float64", found)
+                    self._first.setdefault("beyond float64", entry)
         with np.errstate(over="ignore"):
             whole = (values == np.trunc(values)) & np.isfinite(values.astype(np.float32))
             inexact = {
@@ -161,13 +161,13 @@ class Cells:
             if f"rounded {dtype}" in self._first:
                 continue
             for position in map(int, np.flatnonzero(positions)):
-                found = cell(position)
-                digits = DIGITS.fullmatch(found[1].replace(self._decimal, "."))
+                entry = cell(position)
+                digits = DIGITS.fullmatch(entry[1].replace(self._decimal, "."))
                 # Numbers such as 1e11 are measured, not counted.
                 if digits and (dtype == "float32" or int(digits[1]) != int(values[position])):
-                    self._first[f"rounded {dtype}"] = found
+                    self._first[f"rounded {dtype}"] = entry
                     # What float64 does not represent, float32 does not either.
-                    self._first.setdefault("rounded float32", found)
+                    self._first.setdefault("rounded float32", entry)
                     break
 
     def _add_slowly(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
@@ -239,8 +239,8 @@ class Cells:
 
     def word_in(self, line: int) -> str:
         """Returns the column's first non-numeric, non-missing cell if that is in ``line``; otherwise ''."""
-        found = self._first.get("texts", (0, ""))
-        return found[1] if found[0] == line else ""
+        cell = self._first.get("texts", (0, ""))
+        return cell[1] if cell[0] == line else ""
 
     @property
     def real(self) -> bool:
@@ -251,9 +251,9 @@ class Cells:
         """Mask of the rows whose value is missing; ``None`` = no such row."""
         if not self._missing:
             return None
-        found = np.zeros(self._rows, dtype=np.bool_)
-        found[np.concatenate(self._missing)] = True
-        return found
+        mask = np.zeros(self._rows, dtype=np.bool_)
+        mask[np.concatenate(self._missing)] = True
+        return mask
 
     def check(self, missing_allowed: bool) -> None:
         """Raises :class:`InvalidData` for the first cell that is not a number."""
@@ -261,27 +261,27 @@ class Cells:
             f"(`dcnr data add --without {quote(self._column)}` leaves the column out, {numbering(self._name)}; "
             "remove a row that is no data, such as a total)"
         )
-        if found := self._first.get("ambiguous"):
+        if cell := self._first.get("ambiguous"):
             raise UnclearNumber(
-                f"{self._place(found)}: found {found[1]!r}, expected a number without separators of thousands, and the same "
+                f"{self._place(cell)}: found {cell[1]!r}, expected a number without separators of thousands, and the same "
                 "decimal mark everywhere"
             )
-        if found := self._first.get("texts"):
-            remedy = change(found[1])
-            if composed(found[1]) == self._name:
+        if cell := self._first.get("texts"):
+            remedy = change(cell[1])
+            if composed(cell[1]) == self._name:
                 remedy = "if the names of the columns are repeated here, remove this line"
-            raise self._error(found, f"expected a number{f': {remedy}' if remedy else f' {hint}'}")
-        if self._counts["numbers"] and (found := self._first.get("booleans")):
-            raise self._error(found, f"expected a number as in other rows {hint}")
-        if not missing_allowed and (found := self._first.get("infinite")):
-            raise self._error(found, f"expected a finite number: {MISSING_REMEDY}")
-        if not missing_allowed and (found := self._first.get("missing")):
-            raise self._error(found, f"expected a number, but the value is missing: {MISSING_REMEDY}")
+            raise self._error(cell, f"expected a number{f': {remedy}' if remedy else f' {hint}'}")
+        if self._counts["numbers"] and (cell := self._first.get("booleans")):
+            raise self._error(cell, f"expected a number as in other rows {hint}")
+        if not missing_allowed and (cell := self._first.get("infinite")):
+            raise self._error(cell, f"expected a finite number: {MISSING_REMEDY}")
+        if not missing_allowed and (cell := self._first.get("missing")):
+            raise self._error(cell, f"expected a number, but the value is missing: {MISSING_REMEDY}")
 
     def rounded(self, dtype: str) -> Cell | None:
         """Returns the first cell with an integer that ``dtype`` does not represent exactly."""
-        if found := self._first.get(f"rounded {dtype}"):
-            return found
+        if cell := self._first.get(f"rounded {dtype}"):
+            return cell
         for piece in self._pieces:
             if piece.dtype == np.int64 and (lost := changed(piece, dtype)).any():
                 return 0, str(piece[lost][0])
@@ -293,11 +293,11 @@ class Cells:
 
     def take(self, dtype: str, exact: bool) -> NDArray[Any]:
         """Returns all values and frees them here. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
-        if found := self._first.get(f"beyond {dtype}"):
-            raise InvalidData(f"{self._place(found)}: {found[1]} is beyond {dtype}")
-        if exact and dtype != "int64" and (found := self.rounded(dtype)):
+        if cell := self._first.get(f"beyond {dtype}"):
+            raise InvalidData(f"{self._place(cell)}: {cell[1]} is beyond {dtype}")
+        if exact and dtype != "int64" and (cell := self.rounded(dtype)):
             raise InvalidData(
-                f"{self._place(found)}: {found[1]} has more digits than {dtype} represents; "
+                f"{self._place(cell)}: {cell[1]} has more digits than {dtype} represents; "
                 f"`dcnr data add --dtype {quote(f'{self._column}={dtype}')}` rounds the column"
             )
         pieces, self._pieces = self._pieces, []
@@ -305,12 +305,12 @@ class Cells:
             return np.zeros(0, dtype=dtype)
         return np.concatenate([piece.astype(dtype, copy=False) for piece in pieces])
 
-    def _place(self, found: Cell) -> str:
-        line = f"line {found[0]}, " if found[0] else ""
+    def _place(self, cell: Cell) -> str:
+        line = f"line {cell[0]}, " if cell[0] else ""
         return f"{self._path}: {line}column {self._name!r}"
 
-    def _error(self, found: Cell, expected: str) -> InvalidData:
-        return InvalidData(f"{self._place(found)}: found {found[1]!r}, {expected}")
+    def _error(self, cell: Cell, expected: str) -> InvalidData:
+        return InvalidData(f"{self._place(cell)}: found {cell[1]!r}, {expected}")
 
 
 class Labels:
@@ -343,17 +343,17 @@ class Labels:
     def series(self, missing: str) -> Series:
         """Returns the column as class indexes. Raises :class:`InvalidData` for a missing label, unless ``missing`` is ``drop``."""
         codes = np.concatenate(self._pieces) if self._pieces else np.zeros(0, dtype=np.int64)
-        if missing != "drop" and (found := self._first.get("missing")):
-            raise InvalidData(f"{self._place(found)}: {missing_label(found[1])}")
+        if missing != "drop" and (cell := self._first.get("missing")):
+            raise InvalidData(f"{self._place(cell)}: {missing_label(cell[1])}")
         return numbered(codes, tuple(self._numbers))
 
     def check_name(self) -> None:
         """Raises :class:`InvalidData` if the name of the column is also a label, as in a file without a header."""
-        if found := self._first.get("name"):
+        if cell := self._first.get("name"):
             raise InvalidData(
-                f"{self._place(found)}: found {found[1]!r}, which is also the name of the column: if the first line is a row of "
+                f"{self._place(cell)}: found {cell[1]!r}, which is also the name of the column: if the first line is a row of "
                 "the table, write the columns' names above it; if the names are repeated, remove that line"
             )
 
-    def _place(self, found: Cell) -> str:
-        return self._where.format(f"line {found[0]}, " if found[0] else "")
+    def _place(self, cell: Cell) -> str:
+        return self._where.format(f"line {cell[0]}, " if cell[0] else "")

@@ -34,29 +34,29 @@ def sources(
     entry names explicitly, which are probably the target. Raises :class:`InvalidData` if a column is missing or contains text.
     """
     text = text or {}
-    found: dict[str, list[str]] = {name: [] for name in columns}
+    resolved: dict[str, list[str]] = {name: [] for name in columns}
     for name, part in ((name, part) for name, parts in columns.items() for part in parts):
-        meant = _meant(part, names)
+        matched = _expand(part, names)
         where = f"column {name}={part}"
-        if not meant:
+        if not matched:
             ends = (end.rpartition(".") for end in part.split(RANGE))
             whole = next((name for name, _, number in ends if name in names and number.isdecimal()), "")
             hint = f". {whole}.0, {whole}.1 and so on are one column, {whole!r}" if whole else ""
             raise InvalidData(f"{where}: there is no column {part!r}, found {listed(names)}{hint}")
-        outer = {meant[0], meant[-1]}
+        outer = {matched[0], matched[-1]}
         if part not in names:
             others = {*alone, *(one for other, parts in columns.items() if other != name for one in parts)}
-            meant = [column for column in meant if column not in others]
-        if words := [column for column in meant if column in outer and column in text]:
+            matched = [column for column in matched if column not in others]
+        if words := [column for column in matched if column in outer and column in text]:
             raise InvalidData(f"{where}: expected numbers, found {left_out(words[0], text[words[0]])}")
-        meant = [column for column in meant if column not in text]
-        if not meant:
+        matched = [column for column in matched if column not in text]
+        if not matched:
             raise InvalidData(f"{where}: other inputs and targets read all of these columns")
-        found[name] += meant
-    return found
+        resolved[name] += matched
+    return resolved
 
 
-def _meant(part: str, names: Sequence[str]) -> Sequence[str]:
+def _expand(part: str, names: Sequence[str]) -> Sequence[str]:
     """Expands a column name or a range into column names; empty if nothing matches."""
     if part in names:
         return [part]
@@ -76,22 +76,22 @@ def combined(
     A combined column concatenates its sources row by row; with one source it keeps that shape. Unless ``dtypes`` says otherwise, it is
     int64 for integers, else float32, or float64 where float32 would round an integer. Raises :class:`InvalidData` for a missing source.
     """
-    replaced = {*columns, *(source for found in columns.values() for source in found)}
-    for name, found in columns.items():
-        if missing := [source for source in found if any(source not in table for table in tables)]:
+    replaced = {*columns, *(source for inputs in columns.values() for source in inputs)}
+    for name, inputs in columns.items():
+        if missing := [source for source in inputs if any(source not in table for table in tables)]:
             raise InvalidData(f"column {name!r}: {missing[0]!r} is not in all files")
-    made: list[Arrays] = [{} for _ in tables]
-    for name, found in columns.items():
-        parts = [[standard(f"column {source!r}", table[source]) for source in found] for table in tables]
+    additions: list[Arrays] = [{} for _ in tables]
+    for name, inputs in columns.items():
+        parts = [[standard(f"column {source!r}", table[source]) for source in inputs] for table in tables]
         asked = (dtypes or {}).get(name)
         dtype = np.dtype(asked or _dtype([part for side in parts for part in side]))
-        for new, side in zip(made, parts, strict=True):
+        for new, side in zip(additions, parts, strict=True):
             new[name] = _joined(name, side, dtype, rounds=asked is not None)
     results: list[Arrays] = []
-    for table, new in zip(tables, made, strict=True):
+    for table, new in zip(tables, additions, strict=True):
         result: Arrays = {}
         for column, values in table.items():
-            result |= {name: new[name] for name, found in columns.items() if found[0] == column}
+            result |= {name: new[name] for name, inputs in columns.items() if inputs[0] == column}
             if column not in replaced:
                 result[column] = values
         results.append(result)

@@ -56,8 +56,8 @@ def read_csv(path: Path, options: TableOptions) -> Contents:
         while True:
             try:
                 return _read(path, dialect, options)
-            except AnotherDialect as found:
-                dialect = replace(dialect, **found.changes)
+            except AnotherDialect as correction:
+                dialect = replace(dialect, **correction.changes)
     except UnicodeDecodeError as error:
         raise InvalidData(f"{path}: cannot be read: {error}; the file is damaged or incomplete") from error
 
@@ -299,10 +299,10 @@ def _contents(
 def _check_first_row(path: Path, dialect: Dialect, columns: Sequence[Cells]) -> None:
     """Raises :class:`InvalidData` if the first row has words where all others have numbers, as below a title."""
     line = dialect.lines + 1
-    found = [column.word_in(line) for column in columns if column.text is None]
-    if found and all(found):
+    words = [column.word_in(line) for column in columns if column.text is None]
+    if words and all(words):
         raise InvalidData(
-            f"{path}: line {line}: found {dialect.separator.join(fewer(found))!r}, expected numbers as in other rows: if these "
+            f"{path}: line {line}: found {dialect.separator.join(fewer(words))!r}, expected numbers as in other rows: if these "
             "are the columns' names, remove the line above; if they are units, remove this line"
         )
 
@@ -319,17 +319,17 @@ def _dtypes(
     remarks: list[str] = []
     for name, members in [*((name, [name]) for name in numbers if name not in used), *made.items()]:
         cells = [column for member in members for column in numbers.get(member, ())]
-        wanted = next((asked[one] for one in (name, *members) if one in asked), "")
+        requested = next((asked[one] for one in (name, *members) if one in asked), "")
         dtype = "int64"
         if any(column.real for column in cells):
             # An int64 column that was asked for is made of real numbers, if they are whole.
-            dtype = {"": "float32", "int64": "float64"}.get(wanted, wanted)
-            if not wanted and (found := next(filter(None, (column.rounded(dtype) for column in cells)), None)):
+            dtype = {"": "float32", "int64": "float64"}.get(requested, requested)
+            if not requested and (cell := next(filter(None, (column.rounded(dtype) for column in cells)), None)):
                 dtype = "float64"
                 remarks.append(
-                    f"{name} is float64, because float32 would change {found[1]} (`dcnr data add --dtype {quote(f'{name}=float32')}` rounds it)"
+                    f"{name} is float64, because float32 would change {cell[1]} (`dcnr data add --dtype {quote(f'{name}=float32')}` rounds it)"
                 )
-        dtypes |= dict.fromkeys(members, (dtype, wanted not in ("float32", "float64")))
+        dtypes |= dict.fromkeys(members, (dtype, requested not in ("float32", "float64")))
     return dtypes, remarks
 
 

@@ -67,22 +67,22 @@ class Dialect:
 
     def notes(self) -> tuple[str, ...]:
         """Returns notes for the user on how the file differs from a plain csv."""
-        found = []
+        notes = []
         if self.encoding == WINDOWS:
-            found.append(
+            notes.append(
                 "Windows-1252 (assumed, because it is not UTF-8; if letters are wrong, save the file as UTF-8)"
             )
         elif self.encoding != UTF8:
-            found.append(self.encoding.upper())
+            notes.append(self.encoding.upper())
         if self.separator != ",":
-            found.append(f"separated by {SEPARATORS.get(self.separator, repr(self.separator))}")
+            notes.append(f"separated by {SEPARATORS.get(self.separator, repr(self.separator))}")
         if self.decimal == ",":
-            found.append("decimal commas")
+            notes.append("decimal commas")
         if self.titles:
-            found.append(f"the names of the columns are in line {self.lines}")
+            notes.append(f"the names of the columns are in line {self.lines}")
         if not self.quoted:
-            found.append("quotation marks are part of the text")
-        return tuple(found)
+            notes.append("quotation marks are part of the text")
+        return tuple(notes)
 
 
 def dialect_of(path: Path) -> Dialect:
@@ -94,9 +94,9 @@ def dialect_of(path: Path) -> Dialect:
         raise InvalidData(
             f"{path}: found a line of {LINE_CHARACTERS_MOST:,} characters or more, expected rows of a table"
         )
-    told = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
-    separators = told[1] if told else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
-    skipped = 1 if told else 0
+    declared = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
+    separators = declared[1] if declared else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
+    skipped = 1 if declared else 0
     tried = {separator: _rows(lines[skipped:], separator) for separator in separators}
     separator = max(tried, key=lambda one: _consistency(tried[one]))
     rows = tried[separator]
@@ -106,20 +106,16 @@ def dialect_of(path: Path) -> Dialect:
     titles = _titles(rows)
     line, header = rows[titles]
     return Dialect(
-        encoding=encoding,
-        separator=separator,
-        header=tuple(map(composed, header)),
-        lines=line + skipped,
-        titles=titles,
+        encoding=encoding, separator=separator, header=tuple(map(composed, header)), lines=line + skipped, titles=titles
     )
 
 
 def _encoding(path: Path) -> str:
     with path.open("rb") as file:
         start = file.read(256)
-    for begin, told in _OTHER_KINDS.items():
+    for begin, advice in _OTHER_KINDS.items():
         if start.startswith(begin) or start.lstrip().lower().startswith(begin):
-            raise InvalidData(f"{path}: not a csv but {told}")
+            raise InvalidData(f"{path}: not a csv but {advice}")
     return encoding_of(path, start)
 
 
@@ -151,15 +147,15 @@ def quotes_are_text(path: Path, dialect: Dialect) -> bool:
 
 def _rows(lines: Sequence[str], separator: str) -> list[Row]:
     reader = rows_of(lines, separator)
-    found: list[Row] = []
+    rows: list[Row] = []
     try:
         for row in reader:
             cells = [cell.strip() for cell in row]
             if any(cells):
-                found.append((reader.line_num, cells))
+                rows.append((reader.line_num, cells))
     except csv.Error:
         pass  # The reader of the complete file reports it with its line.
-    return found
+    return rows
 
 
 def _consistency(rows: Sequence[Row]) -> float:

@@ -103,26 +103,26 @@ def _with_labels(path: Path, contents: Contents, options: TableOptions) -> Itera
 
 def _all_contents(files: Sequence[Path], options: TableOptions) -> dict[Path, Contents]:
     """Reads all files. Where a file's decimal mark is ambiguous, the other files decide."""
-    found: dict[Path, Contents] = {}
+    by_path: dict[Path, Contents] = {}
     unclear: dict[Path, UnclearNumber] = {}
     for path in files:
         try:
-            found[path] = _contents(path, options)
+            by_path[path] = _contents(path, options)
         except UnclearNumber as error:
             if len(files) == 1:
                 raise
             unclear[path] = error
-    marks = {content.decimal for content in found.values() if content.decimal}
+    marks = {content.decimal for content in by_path.values() if content.decimal}
     mark = marks.pop() if len(marks) == 1 else ""
     for path, problem in unclear.items():
         if not mark:
             raise problem
-        found[path] = _contents(path, replace(options, decimal=mark))
+        by_path[path] = _contents(path, replace(options, decimal=mark))
     if mark:
-        for path, content in found.items():
+        for path, content in by_path.items():
             if content.unclear_mark and content.unclear_mark != mark:
-                found[path] = _contents(path, replace(options, decimal=mark))
-    return found
+                by_path[path] = _contents(path, replace(options, decimal=mark))
+    return by_path
 
 
 def _check_memory(files: Sequence[Path], options: TableOptions) -> None:
@@ -148,8 +148,8 @@ def joined(
     options.check_names(dict.fromkeys(name for content in every for name in content.names))
     labels: dict[str, tuple[str, ...]] = {}
     for name in options.classes:
-        found = [content.series[name].labels or () for content in every if name in content.series]
-        new = numbered(np.zeros(0, dtype=np.int64), tuple({label for one in found for label in one})).labels or ()
+        per_file = [content.series[name].labels or () for content in every if name in content.series]
+        new = numbered(np.zeros(0, dtype=np.int64), tuple({label for one in per_file for label in one})).labels or ()
         labels[name] = tuple(dict.fromkeys((*options.labels.get(name, ()), *new)))
     dtypes = _common_dtypes(every)
     tables = [_joined(files, part, labels, dtypes, options) for files, part in zip(parts, contents, strict=True)]
@@ -192,12 +192,12 @@ def _combined(tables: Sequence[Table], contents: Sequence[Contents], options: Ta
 
 def _common_dtypes(contents: Sequence[Contents]) -> dict[str, np.dtype[Any]]:
     """The dtype of each column in which all files can be joined: real if one file has real numbers."""
-    found: dict[str, set[np.dtype[Any]]] = {}
+    by_column: dict[str, set[np.dtype[Any]]] = {}
     for content in contents:
         for name, series in content.series.items():
-            found.setdefault(name, set()).add(series.values.dtype.newbyteorder("="))
+            by_column.setdefault(name, set()).add(series.values.dtype.newbyteorder("="))
     common: dict[str, np.dtype[Any]] = {}
-    for name, dtypes in found.items():
+    for name, dtypes in by_column.items():
         real = {np.dtype(np.float32) if dtype == np.float16 else dtype for dtype in dtypes if dtype.kind == "f"}
         # Files with different real dtypes are refused, and numbers beyond int64 later.
         if len(dtypes) > 1 and len(real) < 2 and np.uint64 not in dtypes:
@@ -208,13 +208,13 @@ def _common_dtypes(contents: Sequence[Contents]) -> dict[str, np.dtype[Any]]:
 def _contents(path: Path, options: TableOptions) -> Contents:
     """The contents of one file, in the dtypes of ``options``."""
     try:
-        found = READERS[path.suffix.lower()](path, options)
+        contents = READERS[path.suffix.lower()](path, options)
     except (MemoryError, *UNREADABLE) as error:
         raise unreadable(path, error) from error
-    if not found.names:
+    if not contents.names:
         raise InvalidData(f"{path}: no columns")
-    series = {name: complete(path, name, values, options) for name, values in found.series.items()}
-    return replace(found, series=series)
+    series = {name: complete(path, name, values, options) for name, values in contents.series.items()}
+    return replace(contents, series=series)
 
 
 def complete(path: Path, name: str, series: Series, options: TableOptions) -> Series:

@@ -26,20 +26,20 @@ UNREADABLE = (
 def read_numpy(path: Path, options: TableOptions) -> Contents:
     """The columns of an npz or npy file. Raises :class:`InvalidData`, and :data:`UNREADABLE` for a damaged file."""
     arrays = _npz(path) if path.suffix.lower() == ".npz" else _npy(path)
-    found = {composed(name): values for name, values in arrays.items()}
+    columns = {composed(name): values for name, values in arrays.items()}
     series: dict[str, Series] = {}
     text: dict[str, str] = {}
-    for name, values in found.items():
+    for name, values in columns.items():
         if not options.reads(name):
             continue
         if name in options.classes:
             series[name] = labelled(f"{path}: column {name!r}", values, options.missing)
-        elif values.dtype.kind == "U" and len(found) > 1:
+        elif values.dtype.kind == "U" and len(columns) > 1:
             text[name] = str(values.flat[0]) if values.size else ""
         else:
             _check(path, name, values)
             series[name] = Series(values=values)
-    return Contents(series=series, names=tuple(found), text=text, notes=tuple(index_notes(found, options)))
+    return Contents(series=series, names=tuple(columns), text=text, notes=tuple(index_notes(columns, options)))
 
 
 def names_in(path: Path) -> tuple[str, ...]:
@@ -51,16 +51,16 @@ def names_in(path: Path) -> tuple[str, ...]:
 def read_arrays(path: Path, names: Collection[str]) -> Arrays:
     """Read the named arrays of an npz file. Raises :class:`InvalidData` if they cannot be read or contain no numbers."""
     try:
-        found = _npz(path, names)
+        arrays = _npz(path, names)
     except (MemoryError, *UNREADABLE) as error:
         raise unreadable(path, error) from error
-    for name, values in found.items():
+    for name, values in arrays.items():
         _check(path, name, values)
-    return found
+    return arrays
 
 
 def unreadable(path: Path, error: BaseException) -> InvalidData:
-    """The error for a damaged file."""
+    """Builds the user's error for a table file that a reader failed on."""
     with path.open("rb") as file:
         if file.read(len(POINTER)) == POINTER:
             return InvalidData(f"{path}: {POINTED}")
@@ -91,13 +91,13 @@ def _npz(path: Path, names: Collection[str] | None = None) -> Arrays:
     """Read the arrays ``names`` of an npz file; ``None`` = all."""
     with path.open("rb") as file:
         archive = _archive(file)
-        found: Arrays = {}
+        arrays: Arrays = {}
         for name in archive.files if names is None else names:
             # numpy returns members that are not arrays as bytes.
             if not isinstance(member := archive[name], np.ndarray):
                 raise ValueError(f"{name!r} in it is not an array")
-            found[name] = member
-        return found
+            arrays[name] = member
+        return arrays
 
 
 def _npy(path: Path) -> Arrays:

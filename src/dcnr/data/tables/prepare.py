@@ -206,8 +206,8 @@ def _ignored(column: str, sides: Sequence[Side], objects: dict[str, bytes]) -> I
     """Stores as shards how many targets of each row are ``IGNORED_TARGET``; ``None`` if the column has none."""
     counts = []
     for values, rows in sides:
-        found = values[column] == IGNORED_TARGET
-        counts.append(found.sum(axis=tuple(range(1, found.ndim)), dtype=np.uint32)[rows])
+        mask = values[column] == IGNORED_TARGET
+        counts.append(mask.sum(axis=tuple(range(1, mask.ndim)), dtype=np.uint32)[rows])
     if not any(count.any() for count in counts):
         return None
     stored = Column(name="ignored", dtype="uint32", shape=())
@@ -231,9 +231,9 @@ def _common_rows(name: str, side: str, values: Mapping[str, NDArray[np.generic]]
     for key, value in values.items():
         counts.setdefault(len(value), key)
     if len(counts) > 1:
-        found = {key: count for count, key in counts.items()}
+        lengths = {key: count for count, key in counts.items()}
         raise InvalidData(
-            f"dataset {name!r}, {side}: the columns have different numbers of rows: {found}; keep rows for training and "
+            f"dataset {name!r}, {side}: the columns have different numbers of rows: {lengths}; keep rows for training and "
             "rows for testing in two files, or select the columns of one of them with `dcnr data add --only`"
         )
     return next(iter(counts))

@@ -42,7 +42,7 @@ def read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseC
         made = sources(columns, names, alone=alone)
     except InvalidData as error:
         raise InvalidData(f"{path}: {error}") from error
-    used = tuple(dict.fromkeys(source for found in made.values() for source in found))
+    used = tuple(dict.fromkeys(source for inputs in made.values() for source in inputs))
     if path.suffix.lower() == ARRAYS:
         return combined([numpy_files.read_arrays(path, used)], made)[0]
     known = {name: labels[name] for name in used if name in labels}
@@ -54,12 +54,12 @@ def read_rows(path: Path, labels: Mapping[str, tuple[str, ...]], choose: ChooseC
         raise InvalidData(str(error).replace(MISSING_REMEDY, remedy).replace(DROP_REMEDY, remedy)) from error
     if new := table.notes.get("new labels"):
         raise InvalidData(f"{path}: found labels that the model has not learned: {new}")
-    for name, found in made.items():
+    for name, inputs in made.items():
         # Within a range, columns of text are left out.
-        if words := [source for source in (found[0], found[-1]) if source in table.left_out]:
+        if words := [source for source in (inputs[0], inputs[-1]) if source in table.left_out]:
             raise InvalidData(
                 f"{path}: column {words[0]!r} for input {name!r} has no numbers. It is empty, or it has text without known "
                 "numbers: the model has learned none, or its dataset was deleted"
             )
-    numbers = {name: [source for source in found if source in table.arrays] for name, found in made.items()}
+    numbers = {name: [source for source in inputs if source in table.arrays] for name, inputs in made.items()}
     return combined([table.arrays], numbers)[0]

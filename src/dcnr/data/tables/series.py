@@ -27,20 +27,8 @@ MISSING_TEXTS = frozenset(
     (
         *("", "nan", "-nan", "na", "n/a", "<na>", "null", "none", "?", "\\n"),
         # Errors of formulas in spreadsheets, in English and German.
-        *(
-            "#n/a",
-            "#na",
-            "#nv",
-            "#div/0!",
-            "#value!",
-            "#wert!",
-            "#ref!",
-            "#bezug!",
-            "#num!",
-            "#zahl!",
-            "#name?",
-            "#null!",
-        ),
+        *("#n/a", "#na", "#nv", "#div/0!", "#value!", "#wert!", "#ref!", "#bezug!"),
+        *("#num!", "#zahl!", "#name?", "#null!"),
     )
 )
 """Lower-case spellings of a missing value."""
@@ -144,9 +132,9 @@ class TableOptions:
         """Whether a column is left out because it is an index of pandas that nobody asks for."""
         return bool(INDEX.fullmatch(name)) and name not in (*self.only, *self.classes, *self.dtypes, *self.named)
 
-    def check_names(self, found: Iterable[str]) -> None:
+    def check_names(self, existing: Iterable[str]) -> None:
         """Raises :class:`UsageError` for an option about a column that does not exist."""
-        names = tuple(found)
+        names = tuple(existing)
         for what, given in (
             ("dtype of", [name for name in self.dtypes if name not in self.columns]),
             ("classes of", self.classes),
@@ -186,8 +174,8 @@ class Contents:
 
 def index_notes(names: Iterable[str], options: TableOptions) -> list[str]:
     """Returns a note on the columns that are left out because they are a pandas index."""
-    found = [name for name in names if options.is_index(name) and name not in options.without]
-    return [f"the index {listed(found)} is left out"] if found else []
+    indexes = [name for name in names if options.is_index(name) and name not in options.without]
+    return [f"the index {listed(indexes)} is left out"] if indexes else []
 
 
 def missing_label(found: str, place: str = "") -> str:
@@ -203,11 +191,11 @@ def labelled(where: str, values: NDArray[Any], missing: str) -> Series:
     if values.dtype.kind == "U":
         values = np.char.strip(values)
     labels, codes = np.unique(values, return_inverse=True)
-    found = numbered(codes, tuple(map(str, labels)))
-    if found.missing is not None and missing != "drop":
-        row = int(found.missing.argmax())
+    series = numbered(codes, tuple(map(str, labels)))
+    if series.missing is not None and missing != "drop":
+        row = int(series.missing.argmax())
         raise InvalidData(f"{where}: {missing_label(str(values[row]), f' in row {row + 1}')}")
-    return found
+    return series
 
 
 def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
@@ -215,7 +203,7 @@ def numbered(codes: NDArray[np.int64], labels: Sequence[str]) -> Series:
 
     Spellings of missing values are no labels. 1.0 equals 1, because pandas writes integer labels that way if one was missing.
     """
-    written = [found[1] if (found := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
+    written = [whole[1] if (whole := _WHOLE_AS_REAL.fullmatch(label)) else label for label in map(composed, labels)]
     order = sorted({label for label in written if label.lower() not in MISSING_TEXTS})
     if all(map(_WHOLE.fullmatch, order)):
         order.sort(key=int)

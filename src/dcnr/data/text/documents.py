@@ -93,7 +93,7 @@ class Unreadable(InvalidData):
 
 @dataclass(slots=True)
 class Corpus:
-    """Documents in a list of files, readable several times. ``text_field``: the records' text field. ``invalid_utf8``: refuse or replace."""
+    """Documents in files, readable several times. ``text_field``: the records' text field. ``invalid_utf8``: refuse or replace."""
 
     files: Sequence[Path]
     text_field: str = ""
@@ -138,14 +138,14 @@ class Corpus:
                 yield from documents
             self.read_bytes = before + path.stat().st_size
 
-    def unreadable(self, files: Iterable[Path], passed: Callable[[int], None]) -> Iterator[Unreadable]:
-        """Yields an error for each of ``files`` that is not text, or damaged. ``passed`` is called with the bytes read so far."""
+    def unreadable(self, files: Iterable[Path], on_progress: Callable[[int], None]) -> Iterator[Unreadable]:
+        """Yields an error for each of ``files`` that is not text, or damaged. ``on_progress`` is called with the bytes read so far."""
         for path in files:
             before = self.read_bytes
             try:
                 # A parquet file that is damaged has no field with text, so it is not among them.
                 for _ in () if kind_of(path) == "parquet" else self._decoded(path):
-                    passed(self.read_bytes)
+                    on_progress(self.read_bytes)
             except Unreadable as error:
                 yield error
             self.read_bytes = before + path.stat().st_size
@@ -153,26 +153,26 @@ class Corpus:
     # --- text ----------------------------------------------------------------------------------------------
 
     def _text(self, path: Path) -> Generator[Chunk]:
-        waiting = ""
+        pending = ""
         for text in self._decoded(path):
-            if path == self.files[0] and not waiting:
+            if path == self.files[0] and not pending:
                 self._recognize(path, text)
-            waiting += text
+            pending += text
             # Hold one chunk back, because the last one must be marked.
-            while len(waiting) > PIECE_CHARACTERS:
-                yield waiting[:PIECE_CHARACTERS], False
-                waiting = waiting[PIECE_CHARACTERS:]
-        if waiting:
-            yield waiting, True
+            while len(pending) > PIECE_CHARACTERS:
+                yield pending[:PIECE_CHARACTERS], False
+                pending = pending[PIECE_CHARACTERS:]
+        if pending:
+            yield pending, True
 
     def _recognize(self, path: Path, beginning: str) -> None:
         """Raises :class:`InvalidData` for JSON or a table with a data extension. Among files of mixed extensions, they count as text."""
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
-        found, remedy = structure(beginning)
-        if found and path.suffix.lower() in DATA:
-            raise InvalidData(f"{path}: {found}: {remedy}")
-        self.looks_like = found and f"{found}, but is read as text; if that is not what you want, {remedy}"
+        resembles, remedy = structure(beginning)
+        if resembles and path.suffix.lower() in DATA:
+            raise InvalidData(f"{path}: {resembles}: {remedy}")
+        self.looks_like = resembles and f"{resembles}, but is read as text; if that is not what you want, {remedy}"
 
     def _decoded(self, path: Path) -> Iterator[str]:
         """Yields the decompressed and decoded text of a file, block by block."""
@@ -183,19 +183,19 @@ class Corpus:
                 _refuse_other_kinds(path, data)
             data = data[len(mark) :]
             decode = _DECODERS[encoding]
-            passed, begun = len(mark), self.read_bytes
+            offset, bytes_before = len(mark), self.read_bytes
             while True:
                 more = _read(path, file, READ_BYTES)
                 try:
                     text, used = decode(data, "strict", not more)
                 except UnicodeDecodeError as error:
                     if self.invalid_utf8 == "refuse":
-                        raise _invalid(path, file, data + more, encoding, passed, error) from error
+                        raise _invalid(path, file, data + more, encoding, offset, error) from error
                     text, used = decode(data, "replace", not more)
                     self.replaced += _replaced(text, data[:used], encoding)
                 yield text
-                self.read_bytes = begun + raw.tell()
-                passed += used
+                self.read_bytes = bytes_before + raw.tell()
+                offset += used
                 data = data[used:] + more
                 if not more and not data:
                     return
@@ -208,15 +208,17 @@ class Corpus:
         first = next(texts).removeprefix("\ufeff")
         is_array, parts = bool(json_array.BEGINNING.match(first)), chain((first,), texts)
         records = json_array.elements(path, parts, RECORD_BYTES_MOST) if is_array else self._json_lines(path, parts)
-        wanted = self.text_field or TEXT_FIELD
+        requested_field = self.text_field or TEXT_FIELD
         for number, record in records:
             where = f"{path}: line {number}"
             if not isinstance(record, dict):
-                found = json.dumps(record, ensure_ascii=False)[:40]
-                raise InvalidData(f"{where}: found {found!r}, expected a JSON object with a field {wanted!r}")
-            field = spelled(wanted, record)
-            if not isinstance(record.get(field), str) and (told := chat_advice(path, record, field, is_array)):
-                raise InvalidData(f"{where}: {told}")
+                excerpt = json.dumps(record, ensure_ascii=False)[:40]
+                raise InvalidData(
+                    f"{where}: found {excerpt!r}, expected a JSON object with a field {requested_field!r}"
+                )
+            field = spelled(requested_field, record)
+            if not isinstance(record.get(field), str) and (advice := chat_advice(path, record, field, is_array)):
+                raise InvalidData(f"{where}: {advice}")
             if field not in record:
                 raise InvalidData(f"{where}: {_no_field(field, list(record))}; tables are read from csv and parquet")
             yield from self._of_record(where, field, record[field])
@@ -229,10 +231,10 @@ class Corpus:
             try:
                 record = json.loads(line)
             except (ValueError, RecursionError) as error:
-                found = name_at(line, getattr(error, "pos", len(line))) or repr(line[:40])
+                excerpt = name_at(line, getattr(error, "pos", len(line))) or repr(line[:40])
                 reason = "`jq -c . FILE` writes each record on one line" if line.strip() == "{" else error
                 raise InvalidData(
-                    f"{path}: line {number}: found {found}, expected one JSON object a line: {reason}"
+                    f"{path}: line {number}: found {excerpt}, expected one JSON object a line: {reason}"
                 ) from error
             yield number, record
 
@@ -299,8 +301,8 @@ class Corpus:
             yield piece, start + PIECE_CHARACTERS >= len(text)
 
 
-def _no_field(field: str, found: Sequence[str]) -> str:
-    return f"no field {field!r}, found {', '.join(found) or 'none'}: name the one with the text with --text-field"
+def _no_field(field: str, fields: Sequence[str]) -> str:
+    return f"no field {field!r}, found {', '.join(fields) or 'none'}: name the one with the text with --text-field"
 
 
 # --- bytes -------------------------------------------------------------------------------------------------
@@ -330,11 +332,11 @@ def _read(path: Path, file: IO[bytes], size: int) -> bytes:
 
 def _refuse_other_kinds(path: Path, data: bytes) -> None:
     """Raises :class:`Unreadable` for bytes that could pass as text but are something else."""
-    if told := other_kind(data):
-        raise Unreadable(f"{path}: not text but {told}", path)
-    if found := unmarked(data):
+    if description := other_kind(data):
+        raise Unreadable(f"{path}: not text but {description}", path)
+    if encoding := unmarked(data):
         raise Unreadable(
-            f"{path}: this is {found} without a byte order mark: save it as UTF-8, or with a byte order mark", path
+            f"{path}: this is {encoding} without a byte order mark: save it as UTF-8, or with a byte order mark", path
         )
 
 
@@ -344,24 +346,24 @@ def _replaced(text: str, data: bytes, encoding: str) -> int:
 
 
 def _invalid(
-    path: Path, file: IO[bytes], data: bytes, encoding: str, passed: int, error: UnicodeDecodeError
+    path: Path, file: IO[bytes], data: bytes, encoding: str, offset: int, error: UnicodeDecodeError
 ) -> Unreadable:
-    """Builds the error for badly encoded text, reading on to count the invalid sequences. ``passed``: bytes before ``data``."""
-    found = size = 0
+    """Builds the error for badly encoded text, reading on to count the invalid sequences. ``offset``: bytes before ``data``."""
+    invalid = size = 0
     control = False
     while data:
         more = _read(path, file, READ_BYTES) if size < COUNTED_BYTES else b""
         text, used = _DECODERS[encoding](data, "replace", not more)
-        found += _replaced(text, data[:used], encoding)
+        invalid += _replaced(text, data[:used], encoding)
         control = control or has_control(data)
         size += used
         data = data[used:] + more
     reason = (
-        f"{path}: not valid {encoding[:6].upper().rstrip('-')}: {found} invalid sequences, the first at byte "
-        f"{passed + error.start} ({error.reason})"
+        f"{path}: not valid {encoding[:6].upper().rstrip('-')}: {invalid} invalid sequences, the first at byte "
+        f"{offset + error.start} ({error.reason})"
     )
     if encoding != "utf-8" or control:
         return Unreadable(f"{reason}: this is another kind of file, or damaged", path)
-    if found > MOSTLY_INVALID * size:
+    if invalid > MOSTLY_INVALID * size:
         return Unreadable(f"{reason}: this seems to be text in an older encoding", path, _CONVERT)
     return Unreadable(reason, path, _CONVERT, _REPLACE)

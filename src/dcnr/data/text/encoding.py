@@ -41,13 +41,13 @@ class Encoded:
 
 def encode(pieces: Iterable[Chunk], tokenizer: Tokenizer, lossy: bool, scheduler: str = "") -> Iterator[Encoded]:
     """Yields the tokens of a corpus in order. Raises :class:`Unsuitable` if they do not decode to the same text, unless ``lossy``."""
-    with workers(tokenizer, scheduler) as found:
+    with workers(tokenizer, scheduler) as pool:
         # Each thread has one batch that it works on, and one that waits.
         running: deque[Future[Encoded]] = deque()
         try:
             for batch in _batches(_parts(pieces, tokenizer)):
-                running.append(found.executor.submit(_encode, batch, found.tokenizer, lossy))
-                if len(running) > 2 * found.threads:
+                running.append(pool.executor.submit(_encode, batch, pool.tokenizer, lossy))
+                if len(running) > 2 * pool.threads:
                     yield running.popleft().result()
             while running:
                 yield running.popleft().result()
@@ -109,26 +109,26 @@ def _encode(batch: list[Span], tokenizer: Tokenizer, lossy: bool) -> Encoded:
         parts = [(len(one), ends) for one, (_, _, ends) in zip(data, batch, strict=True)]
         return Encoded(tokens, parts, len(tokens), 0)
     ids = tokenizer.encode_parts([(text, begins) for text, begins, _ in batch])
-    for found, (text, begins, _) in zip(ids, batch, strict=True):
+    for span_ids, (text, begins, _) in zip(ids, batch, strict=True):
         expected = text.encode()
         text_bytes += len(expected)
         # A tokenizer file can change text in many ways that its settings do not show, so decode and compare.
-        if not tokenizer.exact and (given := tokenizer.raw(found, begins)) != expected:
-            if tokenizer.raw(found, begins=False) == expected:
+        if not tokenizer.exact and (decoded := tokenizer.raw(span_ids, begins)) != expected:
+            if tokenizer.raw(span_ids, begins=False) == expected:
                 continue  # SentencePiece puts no space before a document that begins with one.
             if not lossy:
-                raise Unsuitable(_inexact(given.decode("utf-8", "replace"), text, tokenizer.normalizer))
+                raise Unsuitable(_inexact(decoded.decode("utf-8", "replace"), text, tokenizer.normalizer))
             changed += 1
-    parts = [(len(found), ends) for found, (_, _, ends) in zip(ids, batch, strict=True)]
+    parts = [(len(span_ids), ends) for span_ids, (_, _, ends) in zip(ids, batch, strict=True)]
     count = sum(size for size, _ in parts)
     return Encoded(np.fromiter(chain.from_iterable(ids), tokenizer.dtype, count), parts, text_bytes, changed)
 
 
-def _inexact(found: str, expected: str, normalizer: str) -> str:
-    pairs = enumerate(zip(found, expected, strict=False))
-    start = next((n for n, (one, other) in pairs if one != other), min(len(found), len(expected)))
+def _inexact(decoded: str, expected: str, normalizer: str) -> str:
+    pairs = enumerate(zip(decoded, expected, strict=False))
+    start = next((n for n, (one, other) in pairs if one != other), min(len(decoded), len(expected)))
     normalized = f" (its normalizer is {normalizer})" if normalizer else ""
     return (
-        f"does not preserve text{normalized}: found {found[start : start + 20]!r}, expected "
+        f"does not preserve text{normalized}: found {decoded[start : start + 20]!r}, expected "
         f"{expected[start : start + 20]!r}; --lossy accepts that"
     )

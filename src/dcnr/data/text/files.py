@@ -46,7 +46,7 @@ def python_corpus() -> list[Path]:
 
 def data_files(given: Sequence[str | Path]) -> list[Path]:
     """The files that paths, folders and globs match, each once. Raises :class:`InvalidData` if one matches none."""
-    found: list[Path] = []
+    files: list[Path] = []
     for item in given:
         text = str(item)
         if "://" in text:
@@ -56,7 +56,7 @@ def data_files(given: Sequence[str | Path]) -> list[Path]:
         if path.is_file():
             if path.stat().st_size == 0:
                 raise InvalidData(f"{path}: empty")
-            found.append(path)
+            files.append(path)
             continue
         if path.is_dir():
             inside = [p for p in path.rglob("*") if not is_of_program(p.relative_to(path))]
@@ -71,10 +71,10 @@ def data_files(given: Sequence[str | Path]) -> list[Path]:
         chosen = sorted(p for p in inside if p.is_file() and p.stat().st_size > 0)
         if not chosen:
             raise InvalidData(f"{path}: the folder has no files, or only empty ones")
-        found.extend(chosen)
-    if not found:
+        files.extend(chosen)
+    if not files:
         raise InvalidData("no data files were named")
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(files))
 
 
 def default_name(first: str | Path) -> str:

@@ -53,8 +53,8 @@ class _ArrayScanner:
 
     def take(self, character: str, expected: str) -> None:
         """Consume ``character``, or raise :class:`InvalidData` with the description ``expected``."""
-        if (found := self.peek()) != character:
-            shown = name_at(found, 0) or (repr(found) if found else "the end of the file")
+        if (actual := self.peek()) != character:
+            shown = name_at(actual, 0) or (repr(actual) if actual else "the end of the file")
             raise InvalidData(f"{self._path}: line {self.line}: found {shown}, expected {expected}")
         self._advance(self._position + 1)
 
@@ -62,7 +62,7 @@ class _ArrayScanner:
         """Consume and return the JSON value at the cursor."""
         while True:
             try:
-                found, end = _DECODER.raw_decode(self._text, self._position)
+                parsed, end = _DECODER.raw_decode(self._text, self._position)
             except json.JSONDecodeError as error:
                 cut = error.msg.startswith("Unterminated") or len(self._text) - error.pos < _TOKEN_CHARACTERS_MOST
                 if cut and self._read_more():
@@ -75,7 +75,7 @@ class _ArrayScanner:
             except (ValueError, RecursionError) as error:
                 raise InvalidData(f"{self._path}: line {self.line}: the record cannot be read: {error}") from error
             self._advance(end)
-            return found
+            return parsed
 
     def _advance(self, position: int) -> None:
         self.line += self._text.count("\n", self._position, position)

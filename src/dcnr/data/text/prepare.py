@@ -19,14 +19,7 @@ from dcnr.data.text.encoding import encode
 from dcnr.data.text.files import data_files, default_name
 from dcnr.data.text.splitting import CorpusScan, HoldOut, survey
 from dcnr.data.text.token_files import SHARD_TOKENS, StoredObjects, TokenFile
-from dcnr.data.text.tokenizer import (
-    BYTE_TOKENS,
-    Tokenizer,
-    Unsuitable,
-    byte_tokenizer,
-    load_tokenizer,
-    train_tokenizer,
-)
+from dcnr.data.text.tokenizer import BYTE_TOKENS, Tokenizer, Unsuitable, byte_tokenizer, load_tokenizer, train_tokenizer
 from dcnr.data.text.unreadable import all_unreadable, readable
 from dcnr.dataservice.preparation import VALIDATION_SPLIT, PreparedDataset, check_split
 from dcnr.errors import InvalidData, UsageError
@@ -84,43 +77,43 @@ def prepare_text(
     given = [paths] if isinstance(paths, str | Path) else list(paths)
     files = data_files(given) if files is None else files
     described = str(given[0]) if len(given) == 1 else f"{len(files)} files"
-    tell = progress or _silent
+    report = progress or _silent
     vocab = 0 if tokenizer_data else _trained_size(tokenizer)
     encoder = load_tokenizer(tokenizer_data) if tokenizer_data else None if vocab else _given(tokenizer)
     corpus, left_out = Corpus(files, text_field, invalid_utf8), ""
     if skip_unreadable:
-        corpus, left_out = readable(corpus, lambda done: tell("checking the files", done, 0))
+        corpus, left_out = readable(corpus, lambda done: report("checking the files", done, 0))
     stored_bytes = sum(path.stat().st_size for path in corpus.files)
     _check_size(described, stored_bytes, encoder)
     sample_bytes = min(max(TRAINING_BYTES, TRAINING_BYTES_PER_TOKEN * vocab), TRAINING_BYTES_MOST) if vocab else 0
     try:
-        found = survey(corpus.pieces(), sample_bytes, lambda: tell("reading", corpus.read_bytes, stored_bytes))
+        scan = survey(corpus.pieces(), sample_bytes, lambda: report("reading", corpus.read_bytes, stored_bytes))
     except Unreadable as error:
-        raise all_unreadable(error, corpus, others, lambda done: tell("checking the other files", done, 0)) from error
-    if not found.documents:
+        raise all_unreadable(error, corpus, others, lambda done: report("checking the other files", done, 0)) from error
+    if not scan.documents:
         raise InvalidData(f"{described}: found no text: every document is empty")
-    _check_size(described, found.text_bytes, encoder)
+    _check_size(described, scan.text_bytes, encoder)
     replaced = corpus.replaced
     if encoder is None:
-        tell("training the tokenizer", 0, 0)
-        encoder = train_tokenizer(_stoppable(found.sample, tell), vocab)
-    found.sample.clear()
+        report("training the tokenizer", 0, 0)
+        encoder = train_tokenizer(_stoppable(scan.sample, report), vocab)
+    scan.sample.clear()
     column = Column(name="tokens", dtype=encoder.dtype, shape=())
     sides = TokenFile(column), TokenFile(column)
-    division = found.divide(split)
+    division = scan.divide(split)
     separator = document_separator(generation or {}, encoder.added, encoder.separator)
     try:
-        changed = _write(corpus, found, division, encoder, separator, lossy, dask, sides, tell)
+        changed = _write(corpus, scan, division, encoder, separator, lossy, dask, sides, report)
     except Unsuitable as error:
         raise InvalidData(f"tokenizer {tokenizer}: {error}") from error
     train, validation = sides
     tokens = train.count + validation.count
     if tokens < context + 1:
         raise InvalidData(
-            f"{described}: too short: found {tokens} tokens, expected at least one row of {context} tokens and the target after it"
+            f"{described}: too short: found {tokens} tokens, expected at least one sequence of {context} tokens and the target after it"
         )
     objects = StoredObjects()
-    if found.documents == 1:
+    if scan.documents == 1:
         # The end of a single document is held out.
         least = min(VALIDATION_TOKENS_MIN, tokens // 4)
         held = max(round(tokens * split), least) if split and tokens >= 2 * VALIDATION_TOKENS_MIN else 0
@@ -132,7 +125,7 @@ def prepare_text(
     if counts[0] < context + 1:
         raise InvalidData(
             f"{described}: too short: {counts[0]} of {tokens} tokens are left for training at split {split}, "
-            f"and one row needs {context + 1}"
+            f"and one sequence needs {context + 1}"
         )
     # Another version of the library may write the same tokenizer in another way.
     data = tokenizer_data or encoder.to_json()
@@ -150,13 +143,13 @@ def prepare_text(
         train=splits[0],
         validation=splits[1],
         tokenizer=reference,
-        text_sha256=found.sha256,
-        source_bytes=found.text_bytes,
+        text_sha256=scan.sha256,
+        source_bytes=scan.text_bytes,
         replaced=replaced,
     )
     understood = {
         "kind": corpus.kind,
-        "documents": f"{found.documents:,}, {found.text_bytes:,} bytes",
+        "documents": f"{scan.documents:,}, {scan.text_bytes:,} bytes",
         "tokens": f"{tokens:,}",
         "tokenizer": f"{tokenizer}, {encoder.vocab:,} tokens",
         "split": f"{counts[0]:,} tokens for training, {counts[1]:,} for validation"
@@ -168,7 +161,7 @@ def prepare_text(
         understood["lossy"] = f"{changed:,} parts of documents differ from their text"
     if corpus.looks_like:
         understood["looks like"] = corpus.looks_like
-    understood["begins with"] = repr(found.beginning)
+    understood["begins with"] = repr(scan.beginning)
     return PreparedDataset(id=manifest.id, manifest=manifest.to_bytes(), objects=objects, understood=understood)
 
 
@@ -176,9 +169,9 @@ def _silent(_doing: str, _done: int, _all: int) -> None:
     pass
 
 
-def _stoppable(sample: Iterable[str], tell: Progress) -> Iterator[str]:
+def _stoppable(sample: Iterable[str], report: Progress) -> Iterator[str]:
     for text in sample:
-        tell("training the tokenizer", 0, 0)
+        report("training the tokenizer", 0, 0)
         yield text
 
 
@@ -238,40 +231,40 @@ def _check_size(described: str, size: int, encoder: Tokenizer | None) -> None:
 
 def _write(
     corpus: Corpus,
-    found: CorpusScan,
+    scan: CorpusScan,
     division: HoldOut,
     encoder: Tokenizer,
     separator: int | None,
     lossy: bool,
     dask: str,
     sides: tuple[TokenFile, TokenFile],
-    tell: Progress,
+    report: Progress,
 ) -> int:
     """Write each document's tokens to its split, with BOS and ``separator``. Returns the number of spans that the tokenizer changed."""
-    if separator is None and found.documents > 1:
+    if separator is None and scan.documents > 1:
         raise Unsuitable(
             "has no token for the end of a text, nor one for the byte 0xFF, to put between documents: use another one"
         )
     between, prefix = np.array([separator or 0], dtype=encoder.dtype), np.array(encoder.prefix, dtype=encoder.dtype)
-    coming: deque[int] = deque()
+    next_splits: deque[int] = deque()
     """Splits (0 = train, 1 = validation) of the documents that were read but not yet written."""
 
-    def noted(pieces: Iterable[Chunk]) -> Iterator[Chunk]:
+    def record_splits(pieces: Iterable[Chunk]) -> Iterator[Chunk]:
         begins = True
         for (text, last), side in division.apply(pieces):
             if begins:
-                coming.append(side)
+                next_splits.append(side)
             begins = last
             yield text, last
 
     begins = True
     changed = done = documents = 0
     side = sides[0]
-    for encoded in encode(noted(corpus.pieces()), encoder, lossy, dask):
+    for encoded in encode(record_splits(corpus.pieces()), encoder, lossy, dask):
         start = 0
         for size, ends in encoded.parts:
             if begins:
-                side = sides[coming.popleft()]
+                side = sides[next_splits.popleft()]
                 # The end that was cut off is not another document.
                 documents += division.cut < 0 or side is sides[0]
                 if side.count:
@@ -282,7 +275,7 @@ def _write(
             begins = ends
         changed += encoded.changed
         done += encoded.text_bytes
-        tell("tokenizing", done, found.text_bytes)
-    if (documents, done) != (found.documents, found.text_bytes):
+        report("tokenizing", done, scan.text_bytes)
+    if (documents, done) != (scan.documents, scan.text_bytes):
         raise InvalidData("the files changed while they were read: add them again")
     return changed

@@ -46,7 +46,7 @@ def other_kind(data: bytes) -> str:
     """Returns a description and advice if ``data`` begins a known non-text format; otherwise ''."""
     if data[257:262] == b"ustar":
         return "a tar archive: unpack it and add the folder"
-    return next((told for begin, told in _OTHER_KINDS.items() if data.startswith(begin)), "")
+    return next((advice for begin, advice in _OTHER_KINDS.items() if data.startswith(begin)), "")
 
 
 def unmarked(data: bytes) -> str:

@@ -47,33 +47,33 @@ class HoldOut:
 
     def apply(self, pieces: Iterable[Chunk]) -> Iterator[tuple[Chunk, int]]:
         """Yields each chunk with its split (0 = train, 1 = validation). A document that is cut becomes two."""
-        draw, passed = -1, 0
+        draw, offset = -1, 0
         for text, last in pieces:
             data = text.encode()
             if draw < 0:  # A document begins.
-                draw, passed = draw_of(data)[0], 0
-            after = passed + len(data)
+                draw, offset = draw_of(data)[0], 0
+            after = offset + len(data)
             if draw != self.cut:
                 yield (text, last), int(self.held[draw])
-            elif passed < self.kept < after:
-                place = _place(text, len(data[: self.kept - passed].decode("utf-8", "ignore")))
+            elif offset < self.kept < after:
+                place = _place(text, len(data[: self.kept - offset].decode("utf-8", "ignore")))
                 yield (text[:place], True), 0
                 if text[place:]:
                     yield (text[place:], last), 1
             else:
-                yield (text, last or after == self.kept), int(passed >= self.kept)
-            passed = after
+                yield (text, last or after == self.kept), int(offset >= self.kept)
+            offset = after
             if last:
                 draw = -1
 
 
-def _place(text: str, wanted: int) -> int:
-    """Returns the cut position: the next line or word boundary from ``wanted`` on, if one is near."""
+def _place(text: str, target: int) -> int:
+    """Returns the cut position: the next line or word boundary from ``target`` on, if one is near."""
     for border in (_LINE, _WORD):
-        found = border.search(text, wanted, wanted + CUT_CHARACTERS_LATER)
-        if found is not None and found.end() < len(text):
-            return found.end()
-    return max(wanted, 1)
+        boundary = border.search(text, target, target + CUT_CHARACTERS_LATER)
+        if boundary is not None and boundary.end() < len(text):
+            return boundary.end()
+    return max(target, 1)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -94,36 +94,36 @@ class CorpusScan:
     def divide(self, split: float) -> HoldOut:
         """Hold out whole documents with about ``split`` of all bytes, or the largest one's tail. With two buckets, no split is empty."""
         chosen = np.zeros(DRAWS, dtype=np.bool_)
-        found = np.flatnonzero(self.sizes)
+        buckets = np.flatnonzero(self.sizes)
         if split == 0.0 or self.documents < 2:
             return HoldOut(held=chosen)
-        wanted = max(split * self.text_bytes, min(VALIDATION_BYTES_MIN, self.text_bytes / 4))
+        target_bytes = max(split * self.text_bytes, min(VALIDATION_BYTES_MIN, self.text_bytes / 4))
         held = 0
-        for draw in found:
+        for draw in buckets:
             # Take what brings the share closer to the wanted one, but no document that is much too large.
             after = held + self.sizes[draw]
-            if held + self.sizes[draw] / 2 <= wanted and after <= 1.5 * wanted:
+            if held + self.sizes[draw] / 2 <= target_bytes and after <= 1.5 * target_bytes:
                 chosen[draw] = True
                 held = after
-        if chosen[found].all():
-            smallest = found[self.sizes[found].argmin()]
+        if chosen[buckets].all():
+            smallest = buckets[self.sizes[buckets].argmin()]
             chosen[smallest] = False
             held -= self.sizes[smallest]
-        if held >= wanted / 2:
+        if held >= target_bytes / 2:
             return HoldOut(held=chosen)
         # What was not chosen is larger than what is wanted. Equal documents are cut at the same place.
         cut = int(self.sizes.argmax())
-        part = wanted / self.counts[cut]
+        part = target_bytes / self.counts[cut]
         if part >= CUT_BYTES_MIN:
             kept = int(self.sizes[cut] / self.counts[cut] - part)
             return HoldOut(held=np.zeros(DRAWS, dtype=np.bool_), cut=cut, kept=kept)
-        if not held and len(found) > 1:
-            chosen[found[np.abs(self.sizes[found] - wanted).argmin()]] = True
+        if not held and len(buckets) > 1:
+            chosen[buckets[np.abs(self.sizes[buckets] - target_bytes).argmin()]] = True
         return HoldOut(held=chosen)
 
 
-def survey(pieces: Iterable[Chunk], sample_bytes: int, passed: Callable[[], None]) -> CorpusScan:
-    """Scan a corpus once, sampling at least ``sample_bytes`` if it has that many. ``passed`` is called periodically, for progress."""
+def survey(pieces: Iterable[Chunk], sample_bytes: int, on_progress: Callable[[], None]) -> CorpusScan:
+    """Scan a corpus once, sampling at least ``sample_bytes`` if it has that many. ``on_progress`` is called periodically, for progress."""
     digest = hashlib.sha256()
     sizes, counts = np.zeros(DRAWS, dtype=np.int64), np.zeros(DRAWS, dtype=np.int64)
     documents = text_bytes = sampled = 0
@@ -157,7 +157,7 @@ def survey(pieces: Iterable[Chunk], sample_bytes: int, passed: Callable[[], None
                 ranks.discard(-highest[0])
                 sampled -= highest[3]
         if number % 256 == 0:
-            passed()
+            on_progress()
     return CorpusScan(
         documents=documents,
         text_bytes=text_bytes,

@@ -7,7 +7,7 @@ import tempfile
 import threading
 import weakref
 from collections.abc import Iterator, Mapping
-from typing import IO, Any
+from typing import IO
 
 import numpy as np
 
@@ -67,12 +67,11 @@ class StoredObjects(Mapping[str, bytes]):
         return tuple(shards)
 
     def __getitem__(self, key: str) -> bytes:
-        found: Any = self._known[key]
-        if isinstance(found, bytes):
-            return found
-        file, start, count = found
-        data: bytes = file.read(start, count)
-        return data
+        entry = self._known[key]
+        if isinstance(entry, bytes):
+            return entry
+        file, start, count = entry
+        return file.read(start, count)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._known)

@@ -27,7 +27,7 @@ from dcnr.inference.special_tokens import default_separator, steps
 
 TRAINING_PIECE_CHARACTERS = 1 << 16
 WORD_CHARACTERS_MOST = 4096
-"""Longer runs without spaces are split for the tokenizer's training, but not for encoding."""
+"""Length at which runs without spaces are split for training the tokenizer, but not for encoding."""
 TRAINING_DISTINCT_CHARACTERS = 2_000_000
 """BPE training stops reading once its distinct words have this total length, because each character takes up to 140 bytes of memory."""
 ALONE_CHARACTERS = 2048
@@ -44,7 +44,7 @@ _BYTE = re.compile(r"<0x([0-9A-F]{2})>")
 
 
 class Unsuitable(InvalidData):
-    """A tokenizer cannot be used for a text."""
+    """The tokenizer cannot encode this corpus: it changes the text, or has no token to separate documents."""
 
 
 Tokens = NDArray[np.unsignedinteger[Any]]
@@ -148,7 +148,7 @@ class Tokenizer:
 
     def encode_parts(self, parts: Sequence[tuple[str, bool]]) -> list[list[int]]:
         """Encode parts of documents, each with whether it begins its document."""
-        found: list[list[int]] = [[] for _ in parts]
+        ids: list[list[int]] = [[] for _ in parts]
         for inner, begins in ((self._inner, True), (self._inside, False)):
             chosen = [n for n, part in enumerate(parts) if part[1] is begins]
             short = [n for n in chosen if len(parts[n][0]) < ALONE_CHARACTERS]
@@ -156,8 +156,8 @@ class Tokenizer:
             for group in [short, *alone] if short else alone:
                 encodings = inner.encode_batch_fast([parts[n][0] for n in group], add_special_tokens=False)
                 for n, encoding in zip(group, encodings, strict=True):
-                    found[n] = encoding.ids
-        return found
+                    ids[n] = encoding.ids
+        return ids
 
     def may_cut(self, before: str, after: str) -> bool:
         """Whether ``before`` and ``after`` give the same tokens when encoded separately as when joined."""
@@ -291,10 +291,7 @@ def train_tokenizer(documents: Iterable[str], vocab: int) -> Tokenizer:
     inner.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
     inner.decoder = decoders.ByteLevel()
     trainer = trainers.BpeTrainer(
-        vocab_size=vocab,
-        initial_alphabet=pre_tokenizers.ByteLevel.alphabet(),
-        special_tokens=[],
-        show_progress=False,
+        vocab_size=vocab, initial_alphabet=pre_tokenizers.ByteLevel.alphabet(), special_tokens=[], show_progress=False
     )
     inner.train_from_iterator(_training_pieces(documents), trainer)
     return Tokenizer(inner, exact=True)

@@ -60,21 +60,21 @@ def workers(tokenizer: Tokenizer, scheduler: str) -> Iterator[Workers]:
 
 def versions() -> dict[str, str]:
     """Versions of the packages on which tokens depend; '' = not installed."""
-    found = {}
+    installed = {}
     for package in ("dcnr", "tokenizers"):
         try:
-            found[package] = version(package)
+            installed[package] = version(package)
         except PackageNotFoundError:
-            found[package] = ""
-    return found
+            installed[package] = ""
+    return installed
 
 
-def _check(scheduler: str, found: dict[str, dict[str, str]]) -> None:
+def _check(scheduler: str, by_worker: dict[str, dict[str, str]]) -> None:
     """Raises :class:`Unavailable` unless there are workers, and all have this machine's versions."""
-    if not found:
+    if not by_worker:
         raise Unavailable(f"Dask cluster {scheduler} has no workers: start some with `dask worker {scheduler}`")
     here = versions()
-    for worker, there in found.items():
+    for worker, there in by_worker.items():
         for package, expected in here.items():
             if there[package] != expected:
                 raise Unavailable(

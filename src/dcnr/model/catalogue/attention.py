@@ -50,7 +50,7 @@ def _scores(settings: Settings, steps: int, width: int) -> int:
     return 4 * steps * steps * width // (2 if skipped else 1)
 
 
-def _part(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
+def _project(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int, settings: Settings) -> Tensor:
     """Projects [rows, T, input_dim] to ``q``, ``k`` or ``v`` as [rows, T, heads, head_dim], with QK norm and RoPE applied."""
     size = integer(settings, "head_dim")
     made = lib.functional.linear(tensor, weights[f"{name}.weight"], weights.get(f"{name}.bias"))
@@ -59,11 +59,11 @@ def _part(lib: Library, tensor: Tensor, weights: Weights, name: str, heads: int,
     if gain is not None:
         part = lib.functional.rms_norm(part, (size,), gain, _QK_EPS)
     if name != "v" and text(settings, "position_encoding") == "rope":
-        part = lib.rotate(part, number(settings, "rope_theta"), *_stretch(settings))
+        part = lib.rotate(part, number(settings, "rope_theta"), *_rope_scaling(settings))
     return part
 
 
-def _stretch(settings: Settings) -> tuple[float, str, int]:
+def _rope_scaling(settings: Settings) -> tuple[float, str, int]:
     """Returns the RoPE scaling factor, type and original length for :meth:`Library.rotate`. ``attention_head`` has no such keys."""
     if settings.get("rope_scaling") is None:
         return 1.0, "linear", 0
@@ -71,7 +71,7 @@ def _stretch(settings: Settings) -> tuple[float, str, int]:
     return number(settings, "rope_scaling"), text(settings, "rope_type"), original
 
 
-def _looked_at(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
+def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Tensor:
     """Returns the sliding-window mask [T, T]: whether the key (column) lies within the window of the query (row)."""
     place = lib.torch.arange(length)
     distance = place.unsqueeze(1) - place
@@ -91,11 +91,11 @@ def _attention_shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 def _attention_check(settings: Settings) -> tuple[str, ...]:
     problems: list[str] = []
-    heads, narrow, head, dim = (integer(settings, key) for key in ("num_heads", "num_kv_heads", "head_dim", "dim"))
-    if heads % narrow:
-        problems.append(f"config key 'num_kv_heads': found {narrow}, expected a divisor of num_heads {heads}")
+    heads, kv_heads, head, dim = (integer(settings, key) for key in ("num_heads", "num_kv_heads", "head_dim", "dim"))
+    if heads % kv_heads:
+        problems.append(f"config key 'num_kv_heads': found {kv_heads}, expected a divisor of num_heads {heads}")
     problems.extend(_rotation_check(settings))
-    problems.extend(_stretch_check(settings))
+    problems.extend(_rope_scaling_check(settings))
     if number(settings, "scale") <= 0:
         problems.append(f"config key 'scale': found {settings['scale']}, expected more than 0")
     if not settings["output_projection"] and dim != heads * head:
@@ -112,7 +112,7 @@ def _rotation_check(settings: Settings) -> tuple[str, ...]:
     return ()
 
 
-def _stretch_check(settings: Settings) -> tuple[str, ...]:
+def _rope_scaling_check(settings: Settings) -> tuple[str, ...]:
     kind, original = text(settings, "rope_type"), settings["rope_original_len"]
     if settings["rope_scaling"] is None:
         given = {"rope_type": kind != "linear", "rope_original_len": original is not None}
@@ -134,41 +134,41 @@ def _stretch_check(settings: Settings) -> tuple[str, ...]:
 
 def _attention_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     columns, head = integer(settings, "input_dim"), integer(settings, "head_dim")
-    width, narrow = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
-    found: list[ParameterSpec] = []
-    for name, rows in (("q", width), ("k", narrow), ("v", narrow)):
-        found.append(matrix(settings, f"{name}.weight", (rows, columns)))
+    width, kv_width = integer(settings, "num_heads") * head, integer(settings, "num_kv_heads") * head
+    specs: list[ParameterSpec] = []
+    for name, rows in (("q", width), ("k", kv_width), ("v", kv_width)):
+        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
         if settings["qkv_bias"]:
-            found.append(vector(settings, f"{name}.bias", rows, "zeros"))
+            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
     if settings["qk_norm"] == "rms":
-        found.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in "qk")
+        specs.extend(vector(settings, f"{name}_norm.weight", head, "ones") for name in "qk")
     if settings["output_projection"]:
         rows = integer(settings, "dim")
-        found.append(matrix(settings, "o.weight", (rows, width), "output_init_std"))
+        specs.append(matrix(settings, "o.weight", (rows, width), "output_init_std"))
         if settings["out_bias"]:
-            found.append(vector(settings, "o.bias", rows, "zeros"))
-    return tuple(found)
+            specs.append(vector(settings, "o.bias", rows, "zeros"))
+    return tuple(specs)
 
 
 def _attention(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
     settings = call.settings
-    heads, narrow = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
+    heads, kv_heads = integer(settings, "num_heads"), integer(settings, "num_kv_heads")
     rows, length, _ = inputs[0].shape
-    counts = {"q": heads, "k": narrow, "v": narrow}
+    counts = {"q": heads, "k": kv_heads, "v": kv_heads}
     q, k, v = (
-        _part(lib, tensor, weights, name, counts[name], settings).transpose(1, 2)
+        _project(lib, tensor, weights, name, counts[name], settings).transpose(1, 2)
         for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
     )
-    causal, seen = flag(settings, "causal"), None
+    causal, mask = flag(settings, "causal"), None
     if settings["window"] is not None:
-        causal, seen = False, _looked_at(lib, length, integer(settings, "window"), causal=causal)
+        causal, mask = False, _window_mask(lib, length, integer(settings, "window"), causal=causal)
     mixed = lib.functional.scaled_dot_product_attention(
-        q, k, v, attn_mask=seen, is_causal=causal, scale=number(settings, "scale"), enable_gqa=narrow != heads
+        q, k, v, attn_mask=mask, is_causal=causal, scale=number(settings, "scale"), enable_gqa=kv_heads != heads
     )
-    found = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
+    output = mixed.transpose(1, 2).reshape(rows, length, heads * integer(settings, "head_dim"))
     if flag(settings, "output_projection"):
-        found = lib.functional.linear(found, weights["o.weight"], weights.get("o.bias"))
-    return (found,)
+        output = lib.functional.linear(output, weights["o.weight"], weights.get("o.bias"))
+    return (output,)
 
 
 def _attention_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
@@ -209,7 +209,7 @@ def _whole_head(settings: Settings) -> ConfigValue:
     return None
 
 
-def _usual_scale(settings: Settings) -> ConfigValue:
+def _default_scale(settings: Settings) -> ConfigValue:
     """Returns the default score scale: 1 / sqrt(head_dim) as torch computes it, with YaRN's correction (Peng et al., 2023, section 3.4)."""
     head, scaling = settings.get("head_dim"), settings.get("rope_scaling")
     if not isinstance(head, int):
@@ -232,17 +232,17 @@ def _head_shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 def _head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
     rows, columns = integer(settings, "head_dim"), integer(settings, "input_dim")
-    found: list[ParameterSpec] = []
+    specs: list[ParameterSpec] = []
     for name in "qkv":
-        found.append(matrix(settings, f"{name}.weight", (rows, columns)))
+        specs.append(matrix(settings, f"{name}.weight", (rows, columns)))
         if settings["bias"]:
-            found.append(vector(settings, f"{name}.bias", rows, "zeros"))
-    return tuple(found)
+            specs.append(vector(settings, f"{name}.bias", rows, "zeros"))
+    return tuple(specs)
 
 
 def _head(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
     q, k, v = (
-        _part(lib, tensor, weights, name, 1, call.settings).transpose(1, 2)
+        _project(lib, tensor, weights, name, 1, call.settings).transpose(1, 2)
         for name, tensor in zip("qkv", lib.fan_out(inputs[0], 3), strict=True)
     )
     mixed = lib.functional.scaled_dot_product_attention(q, k, v, is_causal=flag(call.settings, "causal"))
@@ -319,7 +319,7 @@ _POSITION_ENCODING = Key(
 TYPES = (
     NodeType(
         name="attention",
-        purpose="Attention with all heads and its four projections (Vaswani et al., 2017).",
+        purpose="Multi-head attention with its four projections (Vaswani et al., 2017).",
         shapes="[T, input_dim] -> [T, dim]",
         aliases=("multiheadattention",),
         keys=(
@@ -327,7 +327,7 @@ TYPES = (
             dimension("dim", "Size of the output's last axis.", required=True),
             dimension(
                 "num_kv_heads",
-                "Number of heads for keys and values, a divisor of `num_heads` (Ainslie et al., 2023).",
+                "Number of heads for keys and values, a divisor of `num_heads` (grouped-query attention, Ainslie et al., 2023).",
                 derive=copy_of("num_heads"),
                 derived="`num_heads`",
             ),
@@ -344,7 +344,7 @@ TYPES = (
                 kind="float",
                 none=True,
                 least=1.0,
-                about="Factor by which texts may be longer than those of the first training; needs `rope`.",
+                about="RoPE scaling: factor by which sequences may be longer than in pretraining; needs `rope`.",
             ),
             Key(
                 name="rope_type",
@@ -354,7 +354,7 @@ TYPES = (
                 about="What `rope_scaling` divides: `linear` all positions (Chen et al., 2023), `llama3` and `yarn` (Peng et al., 2023) "
                 "only slow rotations, as in `transformers`.",
             ),
-            dimension("rope_original_len", "Longest sequence of the first training, for `llama3` and `yarn`."),
+            dimension("rope_original_len", "Longest sequence in pretraining, for `llama3` and `yarn`."),
             Key(
                 name="output_projection",
                 kind="bool",
@@ -383,12 +383,12 @@ TYPES = (
                 kind="int",
                 none=True,
                 least=1,
-                about="Number of newest positions that a position attends to, itself included (Beltagy et al., 2020); all if absent.",
+                about="Sliding window: newest positions that a position attends to, itself included (Beltagy et al., 2020); all if absent.",
             ),
             Key(
                 name="scale",
                 kind="float",
-                derive=_usual_scale,
+                derive=_default_scale,
                 derived="1 / √`head_dim`; with `yarn` times (0.1 ln `rope_scaling` + 1)²",
                 about="Factor of the scores, before the softmax.",
             ),
@@ -412,8 +412,7 @@ TYPES = (
                 inputs=((5, 4),),
             ),
             Example(
-                config={"num_heads": 2, "dim": 8, "qk_norm": "rms", "window": 2, "rope_scaling": 4.0},
-                inputs=((5, 8),),
+                config={"num_heads": 2, "dim": 8, "qk_norm": "rms", "window": 2, "rope_scaling": 4.0}, inputs=((5, 8),)
             ),
             Example(config={"num_heads": 1, "dim": 4, "window": 2, "causal": False}, inputs=((5, 4),)),
             Example(
@@ -453,13 +452,7 @@ TYPES = (
         examples=(
             Example(config={"input_dim": 6, "head_dim": 4}, inputs=((5, 6),)),
             Example(
-                config={
-                    "input_dim": 6,
-                    "head_dim": 3,
-                    "causal": False,
-                    "position_encoding": "none",
-                    "bias": True,
-                },
+                config={"input_dim": 6, "head_dim": 3, "causal": False, "position_encoding": "none", "bias": True},
                 inputs=((5, 6),),
             ),
         ),

@@ -123,7 +123,7 @@ TYPES = (
     ),
     NodeType(
         name="dropout",
-        purpose="In training, sets random elements to zero and scales up the others. The mask follows from (seed, VNode, step, row).",
+        purpose="In training, sets random elements to zero and scales up the others. The mask follows from (seed, VNode, step, example).",
         shapes=_SAME,
         keys=(
             Key(

@@ -49,7 +49,7 @@ def _extents(settings: Settings) -> tuple[int, ...]:
     return tuple(step * (size - 1) + 1 for size, step in zip(kernel, dilation, strict=True))
 
 
-def _places(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
+def _output_sizes(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
     """Returns the output size along each spatial axis of an input [channels, ..]; below 1 if the kernel does not fit."""
     keys = (_sizes(settings, "padding"), _extents(settings), _sizes(settings, "stride"))
     return tuple(
@@ -58,14 +58,14 @@ def _places(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
     )
 
 
-def _checked_places(settings: Settings, found: TensorSpec, channels: int | None) -> tuple[int, ...]:
+def _checked_output_sizes(settings: Settings, found: TensorSpec, channels: int | None) -> tuple[int, ...]:
     """Validate an input with ``channels`` (``None`` = any), and return the spatial output sizes. Raises :class:`Mismatch`."""
     expect_float(settings, found)
     extents, padding = _extents(settings), _sizes(settings, "padding")
     names = f"[{'channels' if channels is None else channels}, {_AXES[len(extents)]}]"
     if len(found.shape) != 1 + len(extents) or channels not in (None, found.shape[0]):
         raise Mismatch(f"found input {found}, expected {names}{'' if channels is None else ' (in_channels first)'}")
-    places = _places(settings, found)
+    places = _output_sizes(settings, found)
     if min(places) < 1:
         least = [max(1, extent - 2 * pad) for extent, pad in zip(extents, padding, strict=True)]
         raise Mismatch(f"found input {found}, expected {names} of at least {least} (kernel_size, padding)")
@@ -85,7 +85,7 @@ def _convolution_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _convolution_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    places = _checked_places(settings, inputs[0], integer(settings, "in_channels"))
+    places = _checked_output_sizes(settings, inputs[0], integer(settings, "in_channels"))
     return (TensorSpec(shape=(integer(settings, "out_channels"), *places), dtype=inputs[0].dtype),)
 
 
@@ -108,7 +108,7 @@ def _convolution_flops(settings: Settings, _inputs: Inputs, outputs: Inputs) -> 
 
 def _convolution_working(settings: Settings, inputs: Inputs, rows: int) -> int:
     """Returns the bytes of the im2col buffer: for all examples, but in float32, for which libraries have direct kernels, for only one."""
-    places = math.prod(_places(settings, inputs[0]))
+    places = math.prod(_output_sizes(settings, inputs[0]))
     elements = places * integer(settings, "in_channels") * math.prod(_sizes(settings, "kernel_size"))
     dtype = compute_dtype(settings)
     return (1 if dtype == "float32" else rows) * elements * DTYPE_BYTES[dtype]
@@ -142,7 +142,7 @@ def _pool_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _pool_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    places = _checked_places(settings, inputs[0], None)
+    places = _checked_output_sizes(settings, inputs[0], None)
     return (TensorSpec(shape=(inputs[0].shape[0], *places), dtype=inputs[0].dtype),)
 
 

@@ -86,10 +86,7 @@ TYPES = (
         shape=_stack_shape,
         kernel=_stack,
         by_position=lambda settings, inputs, _outputs: axis_of(inputs[0], integer(settings, "axis")) > 0,
-        examples=(
-            Example(inputs=((3, 4), (3, 1), (3, 2))),
-            Example(config={"axis": 0}, inputs=((3, 4), (1, 4))),
-        ),
+        examples=(Example(inputs=((3, 4), (3, 1), (3, 2))), Example(config={"axis": 0}, inputs=((3, 4), (1, 4)))),
     ),
     NodeType(
         name="add",

@@ -189,13 +189,13 @@ _COST_PRECISION = Key(
     derive=lambda settings: from_numpy(DTYPE_OF[text(settings, "activation_precision")]),
     choices=("float32", "float64"),
     derived="that of the activations, float32 for bf16",
-    about="Precision of the cost's computation and value.",
+    about="Precision of the loss's computation and value.",
 )
 
 TYPES = (
     NodeType(
         name="cost",
-        purpose="The value that training minimises: the mean over all valid targets of a step.",
+        purpose="The loss that training minimises: the mean over all valid targets of a step.",
         shapes="[.., classes] -> [] (ce, ce_logits; targets [..] int64), [..] -> [] (mse; targets [..])",
         keys=(
             Key(
@@ -206,7 +206,7 @@ TYPES = (
                 about="Squared error; cross entropy of probabilities; cross entropy of logits.",
             ),
             dimension("vocab_size", "Number of classes; if given, it must match the input's last axis."),
-            dimension("in_dim", "The same."),
+            dimension("in_dim", "Another name for `vocab_size`."),
             _IGNORE_INDEX,
             _COST_PRECISION,
             _LABEL_SMOOTHING,
@@ -247,13 +247,7 @@ TYPES = (
         examples=(
             Example(config={"in_dim": 4, "out_dim": 7, "tie_weight_alias": "head"}),
             Example(
-                config={
-                    "in_dim": 4,
-                    "out_dim": 7,
-                    "tie_weight_alias": "head",
-                    "label_smoothing": 0.1,
-                    "z_loss": 0.01,
-                },
+                config={"in_dim": 4, "out_dim": 7, "tie_weight_alias": "head", "label_smoothing": 0.1, "z_loss": 0.01}
             ),
         ),
         check=_head_check,

@@ -102,8 +102,8 @@ TYPES = (
     ),
     NodeType(
         name="groupnorm",
-        purpose="Normalises groups of channels of each row to mean 0 and standard deviation 1, times a gain per channel "
-        "(Wu and He, 2018). It replaces batchnorm, whose results depend on the other rows of a microbatch.",
+        purpose="Normalises groups of channels of each example to mean 0 and standard deviation 1, times a gain per channel "
+        "(Wu and He, 2018). It replaces batchnorm, whose results depend on the other examples of a microbatch.",
         shapes="[num_channels, ..] -> [num_channels, ..]",
         keys=(
             dimension("num_groups", "Number of groups, a divisor of `num_channels`.", required=True),

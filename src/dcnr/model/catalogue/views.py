@@ -124,7 +124,7 @@ TYPES = (
     ),
     NodeType(
         name="flatten",
-        purpose="Joins all axes of a row into one.",
+        purpose="Joins all axes of an example into one.",
         shapes="[..] -> [n]",
         shape=lambda _settings, inputs: (TensorSpec(shape=(inputs[0].elements,), dtype=inputs[0].dtype),),
         kernel=lambda _lib, inputs, _weights, _call: (inputs[0].reshape(inputs[0].shape[0], -1),),

@@ -72,14 +72,14 @@ def load_analysed(source: Path | str) -> Network:
 
 def _analysed(text: str, file: str) -> tuple[Network | None, list[str]]:
     """Parse and validate YAML text. Returns the model, or ``None``, and all problems."""
-    reading = _FileParser(file)
-    definition = reading.definition(text)
+    parser = _FileParser(file)
+    definition = parser.definition(text)
     if definition is None:
-        return None, reading.problems
+        return None, parser.problems
     try:
-        return analyse(definition), reading.problems
+        return analyse(definition), parser.problems
     except InvalidNetwork as error:
-        return None, [*reading.problems, *error.problems]
+        return None, [*parser.problems, *error.problems]
 
 
 def dump_network(definition: Definition) -> str:
@@ -160,7 +160,7 @@ class _FileParser:
                 )
                 place = Position(file=self.file, line=line + 1, column=column)
                 found = f"found malformed YAML (character {control[0]!r} is not allowed)"
-                self._note(place, f"{found}, expected a model file")
+                self._report(place, f"{found}, expected a model file")
                 return None
             root = self._tree(text)
             if isinstance(root, _Map):
@@ -173,15 +173,15 @@ class _FileParser:
             at = None if mark is None else self._position(mark)
             if mark is not None and text[mark.index : mark.index + 1] == "\t":
                 reason = "a tab: indent with spaces"
-            self._note(at, f"found malformed YAML ({reason}), expected a model file")
+            self._report(at, f"found malformed YAML ({reason}), expected a model file")
             return None
-        self._note(None if root is None else root.at, "found no mapping, expected a model file")
+        self._report(None if root is None else root.at, "found no mapping, expected a model file")
         return None
 
     def _position(self, mark: Any) -> Position:
         return Position(file=self.file, line=mark.line + 1, column=mark.column + 1)
 
-    def _note(self, at: Position | None, text: str) -> None:
+    def _report(self, at: Position | None, text: str) -> None:
         self.problems.append(cut(text if at is None else f"{at}: {text}"))
         if len(self.problems) >= LIMITS.network_problems:
             self.problems.append(MORE)
@@ -193,50 +193,50 @@ class _FileParser:
         documents = values = 0
         for event in yaml.parse(text, Loader=_LOADER):
             at = self._position(event.start_mark)
-            made: _Tree
+            tree: _Tree
             match event:
                 # Most events are these: they come first.
                 case yaml.ScalarEvent():
                     if len(event.value) > LIMITS.network_text:
                         found = f"found a text of {len(event.value)} characters"
-                        self._note(at, f"{found}, expected at most {LIMITS.network_text}")
+                        self._report(at, f"{found}, expected at most {LIMITS.network_text}")
                         raise _Fatal
-                    made = _Text(text=event.value, plain=event.style is None, at=at)
+                    tree = _Text(text=event.value, plain=event.style is None, at=at)
                 case yaml.DocumentStartEvent():
                     documents += 1
                     if documents > 1:
-                        self._note(at, "found a second document, expected one")
+                        self._report(at, "found a second document, expected one")
                         raise _Fatal
                     continue
                 case yaml.MappingEndEvent() | yaml.SequenceEndEvent():
                     stack.pop()
                     continue
                 case yaml.AliasEvent():
-                    self._note(at, f"found alias '*{event.anchor}', expected the value itself")
-                    made = _Text(text="", plain=True, at=at)
+                    self._report(at, f"found alias '*{event.anchor}', expected the value itself")
+                    tree = _Text(text="", plain=True, at=at)
                 case yaml.SequenceStartEvent():
-                    made = _List(items=[], at=at)
+                    tree = _List(items=[], at=at)
                 case yaml.MappingStartEvent():
-                    made = _Map(entries={}, keys={}, at=at)
+                    tree = _Map(entries={}, keys={}, at=at)
                 case _:
                     continue
             values += 1
             if values > LIMITS.network_values:
-                self._note(at, f"found more than {LIMITS.network_values} values, expected fewer")
+                self._report(at, f"found more than {LIMITS.network_values} values, expected fewer")
                 raise _Fatal
             if not isinstance(event, yaml.AliasEvent):
                 if event.anchor is not None:
-                    self._note(at, f"found anchor '&{event.anchor}', expected none")
+                    self._report(at, f"found anchor '&{event.anchor}', expected none")
                 if event.tag is not None:
-                    self._note(at, f"found tag {event.tag!r}, expected none")
+                    self._report(at, f"found tag {event.tag!r}, expected none")
             if not stack:
-                root = made
+                root = tree
             else:
-                self._place(stack[-1], made)
-            if not isinstance(made, _Text):
-                stack.append(_OpenCollection(made=made))
+                self._place(stack[-1], tree)
+            if not isinstance(tree, _Text):
+                stack.append(_OpenCollection(made=tree))
                 if len(stack) > LIMITS.network_depth:
-                    self._note(at, f"found nesting deeper than {LIMITS.network_depth}, expected less")
+                    self._report(at, f"found nesting deeper than {LIMITS.network_depth}, expected less")
                     raise _Fatal
         return root
 
@@ -245,12 +245,12 @@ class _FileParser:
             into.made.items.append(made)
         elif into.key is None:
             if not isinstance(made, _Text):
-                self._note(made.at, "found a collection as a key, expected a text")
+                self._report(made.at, "found a collection as a key, expected a text")
                 made = _Text(text="", plain=True, at=made.at)
             into.key = made
         else:
             if into.key.text in into.made.entries:
-                self._note(into.key.at, f"found key {into.key.text!r} a second time, expected it once")
+                self._report(into.key.at, f"found key {into.key.text!r} a second time, expected it once")
             into.made.entries.setdefault(into.key.text, made)
             into.made.keys.setdefault(into.key.text, into.key.at)
             into.key = None
@@ -280,11 +280,11 @@ class _FileParser:
         if listed is None or (isinstance(listed, _Text) and listed.null):
             return
         if not isinstance(listed, _List):
-            self._note(listed.at, f"{key}: found {_kind(listed)}, expected a list")
+            self._report(listed.at, f"{key}: found {_kind(listed)}, expected a list")
             return
         for item in listed.items:
             if not isinstance(item, _Map):
-                self._note(item.at, f"{key}: found {_kind(item)}, expected a mapping")
+                self._report(item.at, f"{key}: found {_kind(item)}, expected a mapping")
                 continue
             made = read(item)
             if made is not None:
@@ -304,23 +304,23 @@ class _FileParser:
 
     def _config(self, entry: _Map, where: str, kind: str) -> dict[str, str]:
         """Returns a node's config values as strings. The catalogue converts them to their types."""
-        found = entry.entries.get("config")
-        if found is None or (isinstance(found, _Text) and found.null):
+        tree = entry.entries.get("config")
+        if tree is None or (isinstance(tree, _Text) and tree.null):
             return {}
-        if not isinstance(found, _Map):
-            self._note(found.at, f"{where}: config: found {_kind(found)}, expected a mapping")
+        if not isinstance(tree, _Map):
+            self._report(tree.at, f"{where}: config: found {_kind(tree)}, expected a mapping")
             return {}
         config: dict[str, str] = {}
-        for key, value in found.entries.items():
+        for key, value in tree.entries.items():
             if isinstance(value, _List) and value.items and all(isinstance(item, _Text) for item in value.items):
                 if takes_text(kind, key):
-                    self._note(value.at, f"{where}: config key {key!r}: found a list, expected a text")
+                    self._report(value.at, f"{where}: config key {key!r}: found a list, expected a text")
                     continue
                 # The catalogue expects lists in the form of a text.
                 config[key] = f"[{', '.join(item.text for item in value.items if isinstance(item, _Text))}]"
                 continue
             if not isinstance(value, _Text):
-                self._note(value.at, f"{where}: config key {key!r}: found {_kind(value)}, expected a single value")
+                self._report(value.at, f"{where}: config key {key!r}: found {_kind(value)}, expected a single value")
             elif not value.null:
                 config[key] = value.text
         return config
@@ -368,13 +368,7 @@ class _FileParser:
         if vnode is None:
             return None
         return CostSpec(
-            name=name,
-            node_id=vnode,
-            slot_id=slot,
-            target=target,
-            weight=weight,
-            at=entry.at,
-            target_given=bool(target),
+            name=name, node_id=vnode, slot_id=slot, target=target, weight=weight, at=entry.at, target_given=bool(target)
         )
 
     def _metric(self, entry: _Map) -> MetricSpec | None:
@@ -393,7 +387,7 @@ class _FileParser:
     def _known(self, entry: _Map, where: str, known: tuple[str, ...]) -> None:
         for key, at in entry.keys.items():
             if key not in known:
-                self._note(at, f"{where}: unknown key: found {key!r}, expected {nearest(key, known)}")
+                self._report(at, f"{where}: unknown key: found {key!r}, expected {nearest(key, known)}")
 
     def _where(self, entry: _Map, section: str, name_key: str, word: str) -> str:
         """Check an entry's keys, and return its name for messages."""
@@ -403,62 +397,62 @@ class _FileParser:
         return where
 
     def _string(self, entry: _Map, key: str, where: str, default: str = "") -> str:
-        found = entry.entries.get(key)
-        if found is None:
+        tree = entry.entries.get(key)
+        if tree is None:
             return default
-        if not isinstance(found, _Text):
-            self._note(found.at, f"{where}: {key}: found {_kind(found)}, expected a text")
+        if not isinstance(tree, _Text):
+            self._report(tree.at, f"{where}: {key}: found {_kind(tree)}, expected a text")
             return default
-        return found.text
+        return tree.text
 
     def _required(self, entry: _Map, key: str, where: str) -> str | None:
         if key not in entry.entries:
-            self._note(entry.at, f"{where}: {key}: found nothing, expected a text")
+            self._report(entry.at, f"{where}: {key}: found nothing, expected a text")
             return None
         return self._string(entry, key, where)
 
     def _integer(self, entry: _Map, key: str, where: str) -> int:
-        found = entry.entries.get(key)
-        return 0 if found is None else self._whole(found, f"{where}: {key}")
+        tree = entry.entries.get(key)
+        return 0 if tree is None else self._whole(tree, f"{where}: {key}")
 
-    def _whole(self, found: _Tree, where: str) -> int:
-        if isinstance(found, _Text) and len(found.text) <= 20 and found.text.isascii():
-            digits = found.text.removeprefix("-")
+    def _whole(self, tree: _Tree, where: str) -> int:
+        if isinstance(tree, _Text) and len(tree.text) <= 20 and tree.text.isascii():
+            digits = tree.text.removeprefix("-")
             if digits.isdecimal():
-                return int(found.text)
-        self._note(found.at, f"{where}: found {_kind(found)}, expected an integer")
+                return int(tree.text)
+        self._report(tree.at, f"{where}: found {_kind(tree)}, expected an integer")
         return 0
 
     def _number(self, entry: _Map, key: str, where: str, default: float) -> float:
-        found = entry.entries.get(key)
-        if found is None:
+        tree = entry.entries.get(key)
+        if tree is None:
             return default
-        if isinstance(found, _Text) and "_" not in found.text:
+        if isinstance(tree, _Text) and "_" not in tree.text:
             try:
-                return float(found.text)
+                return float(tree.text)
             except ValueError:
                 pass
-        self._note(found.at, f"{where}: {key}: found {_kind(found)}, expected a number")
+        self._report(tree.at, f"{where}: {key}: found {_kind(tree)}, expected a number")
         return default
 
-    def _shape(self, found: _Tree, where: str) -> tuple[int, ...]:
-        if not isinstance(found, _List):
-            self._note(found.at, f"{where}: found {_kind(found)}, expected a list of integers")
+    def _shape(self, tree: _Tree, where: str) -> tuple[int, ...]:
+        if not isinstance(tree, _List):
+            self._report(tree.at, f"{where}: found {_kind(tree)}, expected a list of integers")
             return ()
-        return tuple(self._whole(item, where) for item in found.items)
+        return tuple(self._whole(item, where) for item in tree.items)
 
     def _shapes(self, entry: _Map, key: str, where: str) -> tuple[tuple[int, ...], ...] | None:
-        found = entry.entries.get(key)
-        if found is None or (isinstance(found, _Text) and found.null):
+        tree = entry.entries.get(key)
+        if tree is None or (isinstance(tree, _Text) and tree.null):
             return None
-        if not isinstance(found, _List):
-            self._note(found.at, f"{where}: {key}: found {_kind(found)}, expected a list of shapes")
+        if not isinstance(tree, _List):
+            self._report(tree.at, f"{where}: {key}: found {_kind(tree)}, expected a list of shapes")
             return None
-        return tuple(self._shape(item, f"{where}: {key}") for item in found.items)
+        return tuple(self._shape(item, f"{where}: {key}") for item in tree.items)
 
 
-def _kind(found: _Tree) -> str:
-    match found:
+def _kind(tree: _Tree) -> str:
+    match tree:
         case _Text(text=text):
             return repr(text) if len(text) <= 60 else repr(text[:60]) + ".."
         case _List():
@@ -509,11 +503,11 @@ def _text(source: Path | str) -> str:
 
 
 class _Flow(dict[str, Any]):
-    """A mapping that is written on one line."""
+    """A mapping that is dumped in YAML's flow style, on one line."""
 
 
 class _Shapes(list[Any]):
-    """A list that is written on one line."""
+    """A list of shapes that is dumped in YAML's flow style, on one line."""
 
 
 class _Dumper(_DUMPER):  # type: ignore[misc]
