@@ -550,7 +550,7 @@ MEASURE = """
 import resource, sys
 from dcnr.roles.client import TOOLKIT
 from dcnr.data import text
-from dcnr.client.ports import Reading
+from dcnr.client.ports import ReadOptions
 from dcnr.data.tables import files, prepare
 
 def peak() -> int:
@@ -558,7 +558,7 @@ def peak() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 before = peak()
-TOOLKIT.prepare(sys.argv[1], Reading(tokenizer=sys.argv[2]), lambda *_: None)
+TOOLKIT.prepare(sys.argv[1], ReadOptions(tokenizer=sys.argv[2]), lambda *_: None)
 print(peak() - before)
 """
 
