@@ -12,10 +12,11 @@ from typing import Any
 import pytest
 
 from dcnr.client.connect import AsyncClient
-from dcnr.client.inference import Answers, Piece
+from dcnr.client.inference import Answers
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
+from dcnr.inference.outputs import TokenChunk
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
@@ -119,11 +120,11 @@ class Network(FakeNetwork):
         )
 
 
-async def ask(answers: Answers, count: int = 8, **settings: Any) -> list[Piece]:
+async def ask(answers: Answers, count: int = 8, **settings: Any) -> list[TokenChunk]:
     return [piece async for piece in answers.stream(PROMPT, max_tokens=count, **{"seed": 3} | settings)]
 
 
-def tokens(pieces: Sequence[Piece]) -> list[int]:
+def tokens(pieces: Sequence[TokenChunk]) -> list[int]:
     return [token for piece in pieces for token in piece.tokens]
 
 

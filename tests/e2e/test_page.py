@@ -85,7 +85,7 @@ async def test_a_volunteer_sees_pauses_and_changes_their_machine(processes, tmp_
             assert await status(other.post(f"{own}api/v1/settings", json={"memory_bytes": 0, "threads": 1})) == 400
         await page.get_by_role("button", name="Pause").click()
         await says("paused")
-        await page.get_by_role("button", name="Go on").click()
+        await page.get_by_role("button", name="Resume").click()
         await page.get_by_label("Memory in GiB").fill("0.5")
         await page.get_by_role("button", name="Apply").click()
         await shows(page, "The PNode is starting again.")

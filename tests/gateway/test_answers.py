@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.gateway.responses import Question, answer
-from dcnr.inference.detokenizer import StopTexts
+from dcnr.gateway.responses import CompletionParams, complete
+from dcnr.inference.detokenizer import StopStrings
 from dcnr.protocol.inference import Sampling
 from tests.gateway.serving import Model
 
@@ -15,14 +15,14 @@ TEXTS = st.text("ab", min_size=1, max_size=4)
 
 
 async def parts(model: Model, *stop: str, max_tokens: int = 100):
-    question = Question(prompt=(97,), max_tokens=max_tokens, sampling=Sampling(), seed=None, stop=stop)
-    async with aclosing(answer(model, question)) as found:
+    question = CompletionParams(prompt=(97,), max_tokens=max_tokens, sampling=Sampling(), seed=None, stop=stop)
+    async with aclosing(complete(model, question)) as found:
         return [part async for part in found]
 
 
 @given(st.lists(TEXTS, max_size=10), st.lists(TEXTS, max_size=3))
 def test_nothing_of_a_stop_text_is_sent_and_nothing_else_is_held_back(pieces, stops):
-    texts = StopTexts(stops)
+    texts = StopStrings(stops)
     sent, whole = "", ""
     for piece in pieces:
         whole += piece

@@ -137,7 +137,7 @@ TOOL = {"type": "function", "function": {"name": "f"}}
         ("response_format", {"type": "json_object"}, "response_format: this gateway does not support it. Leave it out"),
         ("temperature", "hot", 'temperature: expected a number from 0 to 100, found "hot"'),
         ("temperature", True, "temperature: expected a number from 0 to 100, found true"),
-        ("n", 1000, "n: expected a whole number from 1 to 128, found 1000"),
+        ("n", 1000, "n: expected an integer from 1 to 128, found 1000"),
         ("messages", [], "messages: expected a list with at least one message, found []"),
         ("messages", ["Hi"], 'messages[0]: expected an object, found "Hi"'),
         (
@@ -174,7 +174,7 @@ async def test_a_text_that_is_too_long_is_refused_in_the_words_that_programs_rec
         status, found = await post(session, PATH, messages=HELLO, max_tokens=12)
         assert status == 400
         assert found["error"]["message"].startswith(
-            "This model's maximum context length is 20 tokens. However, you requested 21 tokens (9 in the prompt, 12 for the answer)"
+            "This model's maximum context length is 20 tokens. However, you requested 21 tokens (9 in the prompt, 12 for the completion)"
         )
         assert found["error"]["code"] == "context_length_exceeded"
         assert (await post(session, PATH, messages=HELLO, max_tokens=11))[0] == 200

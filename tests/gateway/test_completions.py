@@ -75,7 +75,7 @@ async def test_too_many_answers_are_refused():
     async with asked(Model(), http_answers=4) as session:
         status, found = await post(session, PATH, prompt=["a", "b", "c"], n=2)
     assert status == 400
-    assert "3 prompts with 2 answers each" in found["error"]["message"]
+    assert "3 prompts with 2 completions each" in found["error"]["message"]
 
 
 async def test_too_many_prompts_are_refused_before_they_are_read():

@@ -11,7 +11,7 @@ import pytest
 from dcnr.cli.gateway import parse_origins
 from dcnr.config import Limits
 from dcnr.errors import UsageError
-from dcnr.gateway.middleware import Access, Entrance
+from dcnr.gateway.middleware import Access, RequestGuard
 from dcnr.gateway.monitoring import Metrics
 from tests.gateway.serving import Model, asked, events, post, served
 
@@ -177,7 +177,7 @@ async def test_a_client_that_reads_nothing_keeps_no_place():
         return messages.pop() if messages else await stall()
 
     metrics = Metrics(frozenset())
-    entrance = Entrance(
+    entrance = RequestGuard(
         answer, access=Access(), limits=Limits(client_patience_s=0.01), metrics=metrics, public=frozenset()
     )
     async with asyncio.timeout(10):

@@ -32,7 +32,7 @@ def test_the_given_tokens_count_once():
         ({"sampling": Sampling(repetition_penalty=1e-300)}, "expected 0.01 to 100"),
         ({"sampling": Sampling(presence_penalty=-1e300)}, "expected -100 to 100"),
         ({"sampling": Sampling(frequency_penalty=1e300)}, "expected -100 to 100"),
-        ({"stop": tuple(range(1000))}, "1000 tokens end the answer"),
+        ({"stop": tuple(range(1000))}, "1000 stop tokens were given"),
     ],
 )
 def test_what_cannot_be_answered_is_refused(change, reason):

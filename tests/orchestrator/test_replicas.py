@@ -30,7 +30,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import Weights
+from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.steps.targets import Targets
@@ -125,7 +125,7 @@ class Bench:
         self.asked[peer] = {}
         self.look()
 
-    async def _find(self, name: str, precision: str) -> Weights:
+    async def _find(self, name: str, precision: str) -> ModelVersion:
         if self.error is not None:
             raise self.error
         states = {
@@ -136,7 +136,7 @@ class Bench:
             if info.parameters
         }
         manifest = CheckpointManifest(step=self.step, states=states, losses=(), previous=None)
-        return Weights(
+        return ModelVersion(
             owner=self.owner,
             step=self.step,
             manifest=manifest,
@@ -152,7 +152,7 @@ class Bench:
         self.settle()
 
     def look(self) -> None:
-        self.models.look()
+        self.models.reconcile()
         self.settle()
 
     def wait(self, seconds: float, then: Callable[[], None] = lambda: None) -> None:
@@ -339,7 +339,7 @@ def test_one_that_finishes_its_last_answers_can_begin_again_after_that() -> None
     peer = bench.join("a", 9.0)
     bench.follow()
     bench.report(peer, "ending", reason="it is drained")
-    assert "finishing its last answers" in bench.told[1].reason
+    assert "finishing its last requests" in bench.told[1].reason
     assert [(event.kind, event.data["reason"]) for event in bench.events[-1:]] == [("replica_ended", "it is drained")]
     bench.asked[peer].clear()
     bench.report(peer)
@@ -546,7 +546,7 @@ def test_a_name_that_is_gone_is_refused() -> None:
     ("changed", "reason"),
     [
         ({"memory_bytes": 10}, "1 PNode: less memory than the "),
-        ({"features": ()}, "1 PNode: too old to answer questions, upgrade it"),
+        ({"features": ()}, "1 PNode: too old to serve models, upgrade it"),
         ({"node_types": ("linear 1",)}, "1 PNode: without the node types of this model"),
     ],
 )

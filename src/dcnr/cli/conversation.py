@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.gateway.ports import Model, Network, Prompt
-from dcnr.gateway.responses import Part, Question, answer
+from dcnr.gateway.responses import CompletionParams, TextChunk, complete
 from dcnr.inference.sampling_defaults import own_sampling
 
 FALLBACK_SAMPLING = {"temperature": 0.8}
@@ -46,7 +46,7 @@ class Conversation:
         """Looks up the model. Raises :class:`~dcnr.errors.UnknownName`, or :class:`~dcnr.errors.InvalidData` if it reads no text."""
         return await self._network.model(self._name)
 
-    async def ask(self, question: str) -> AsyncGenerator[Part]:
+    async def ask(self, question: str) -> AsyncGenerator[TextChunk]:
         """Streams the response to a user message. Closing the generator cancels the request.
 
         Raises :class:`~dcnr.errors.UsageError` if the message is too long or the chat template refuses it, and
@@ -54,7 +54,7 @@ class Conversation:
         """
         model, settings = await self.model(), self._settings
         prompt = await self._fitting_prompt(model, question)
-        asked = Question(
+        asked = CompletionParams(
             prompt=prompt.tokens,
             max_tokens=min(settings.max_tokens, model.context - len(prompt.tokens)),
             sampling=replace(own_sampling({**FALLBACK_SAMPLING, **model.generation}), **settings.sampling),
@@ -64,7 +64,7 @@ class Conversation:
         )
         text = ""
         try:
-            async with aclosing(answer(model, asked)) as parts:
+            async with aclosing(complete(model, asked)) as parts:
                 async for part in parts:
                     text += part.text
                     yield part

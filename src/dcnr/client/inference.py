@@ -1,7 +1,7 @@
-"""Answers of a model: a client asks the PNodes that serve it directly.
+"""The client's side of inference: requests go directly to the PNodes with a replica of the model, with failover between them.
 
-The client keeps the question and the tokens so far. If a PNode is lost, another one gets them and continues. It draws the same tokens,
-because each draw depends on the seed and the position alone, if both are of the same serving class.
+The client keeps the request and the tokens so far. If a replica is lost, another one prefills them and continues. Within a serving class it
+samples the same tokens, because the random numbers depend only on seed and position.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-from dcnr.client.replicas import Model, OrchestratorClient, Replicas
+from dcnr.client.replicas import Model, OrchestratorClient, ReplicaTracker
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
+from dcnr.inference.outputs import TokenChunk
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
 from dcnr.session.recipe import MIN_TOKENS
@@ -24,54 +25,65 @@ from dcnr.trust.responses import ResponseReceipt
 
 _SEEDS = 2**31
 _ATTEMPTS = 8
-"""A question that so many PNodes in a row did not answer is refused: it may be the reason."""
+"""A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
+
+
+async def choose_generator(answers: Answers, *, tokens: int | None = None, training: bool = False) -> Model | None:
+    """The rule that chooses the generator. Returns the model if KV-cached replicas generate, or ``None`` for :func:`uncached_tokens`.
+
+    Replicas are used for every model that supports a KV cache. A single request, which gives its total length as ``tokens``, also does
+    without them if it exceeds the context or no PNode can host a replica. So does one to a session that is ``training``: its weights are on
+    its PNodes already, and the next request will be for newer ones.
+    """
+    if training:
+        return None
+    try:
+        model = await answers.model()
+    except (
+        NotInThisVersion,
+        Refused,
+    ):  # The model cannot use a KV cache, or the orchestrator is too old to have replicas.
+        return None
+    return None if tokens is not None and (tokens > model.context or answers.reason) else model
+
+
+async def uncached_tokens(client: OrchestratorClient, request: m.Generate) -> AsyncGenerator[int]:
+    """Generates without a KV cache, through the orchestrator (:mod:`dcnr.orchestrator.inference.uncached_generation`)."""
+    async with aclosing(client.stream(request)) as replies:
+        async for reply in replies:
+            assert isinstance(reply, m.Generated)
+            if reply.token >= 0:  # The first record names the session and step; it carries no token.
+                yield reply.token
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Piece(m.Answered):
-    """The next part of an answer. An empty one is a sign of life."""
-
-    fingerprint: str
-    """Changes with the weights, and with the arithmetic of the PNode."""
-    peer: PeerId = PeerId("")
-    """The PNode that has answered this part; empty = several together."""
-    certified: bool = True
-    """Whether an operator of the community certifies it. Of the answers of others, a share is computed again."""
-
-    @property
-    def stranger(self) -> str:
-        """The PNode, if no operator certifies it."""
-        return "" if self.certified else self.peer
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Failure:
-    """What a replica has not answered."""
+class _Backoff:
+    """The backoff state of a replica that has failed."""
 
     count: int
-    """Failures in a row. Questions that were lost together are one."""
+    """Number of consecutive failures. Requests that were lost together count as one."""
     at: float
     until: float
-    """Others are preferred."""
+    """Loop time until which the replica gets no requests."""
 
 
 class Answers:
-    """Use it as an asynchronous context manager for as long as there may be questions. Without any, it costs nothing."""
+    """Streams completions from the replicas of one model. Use it as an asynchronous context manager; while idle, it costs nothing."""
 
     def __init__(self, client: OrchestratorClient, target: str, precision: str = "") -> None:
         """``target``: a release, ``current``, a session or a model. ``precision``: of the weights, ``fp16`` or ``float32``."""
         self._client = client
         self._target = target
-        self._replicas = Replicas(client, target, precision)
-        self._failures: dict[tuple[PeerId, str], _Failure] = {}
-        """Backoff of replicas that did not answer, by :func:`_identity`."""
-        self._asked: dict[str, int] = {}
-        """Number of own questions at a replica, by token."""
-        self._turns = _Turns()
+        self._replicas = ReplicaTracker(client, target, precision)
+        self._failures: dict[tuple[PeerId, str], _Backoff] = {}
+        """Backoff of the replicas that have failed, by :func:`_identity`."""
+        self._open_requests: dict[str, int] = {}
+        """Number of this client's open requests at each replica, by the replica's access token."""
+        self._failover = _FailoverQueue()
         self._unsigned: set[PeerId] = set()
-        """Uncertified PNodes that have not signed what they had answered. They are not asked again."""
+        """Untrusted PNodes that did not sign a response correctly. They get no more requests."""
         self._reports: set[asyncio.Task[None]] = set()
-        """On their way to an orchestrator."""
+        """Tasks that are sending receipts to an orchestrator."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -87,25 +99,22 @@ class Answers:
         await self._replicas.close()
 
     async def model(self) -> Model:
-        """The model that answers now.
+        """Returns the model version that is served now.
 
-        Raises :class:`UnknownName`, :class:`NotInThisVersion` if the model cannot answer questions, and :class:`Unavailable` if no
-        orchestrator tells it within ``client_patience_s``.
+        Raises :class:`UnknownName`, :class:`NotInThisVersion` if the model cannot use a KV cache, and :class:`Unavailable` if no
+        orchestrator replies within ``client_patience_s``.
         """
         with self._replicas.used():
             return await self._replicas.model()
 
     @property
     def reason(self) -> str:
-        """Why no PNode can answer, as known after :meth:`model`; '' = one does, or is loading the model."""
+        """The reason why there is no replica, as known after :meth:`model`; '' = one is ready or loading."""
         return self._replicas.reason
 
     async def fits(self, tokens: int) -> bool:
-        """Whether a single PNode can answer, with a text of so many tokens. Otherwise, several can (:class:`~dcnr.protocol.messages.Generate`)."""
-        try:
-            return tokens <= (await self.model()).context and not self.reason
-        except (NotInThisVersion, Refused):  # Older orchestrators refuse the question.
-            return False
+        """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
+        return await choose_generator(self, tokens=tokens) is not None
 
     async def stream(
         self,
@@ -118,23 +127,22 @@ class Answers:
         logprobs: int = -1,
         prompt_logprobs: bool = False,
         min_tokens: int = 0,
-    ) -> AsyncGenerator[Piece]:
-        """Continue ``prompt`` with up to ``max_tokens`` tokens. Leaving the iteration (``aclose``) ends the work.
+    ) -> AsyncGenerator[TokenChunk]:
+        """Streams a completion of up to ``max_tokens`` tokens. Closing the generator aborts the request.
 
-        ``seed`` replaces that of ``sampling``; ``None`` = a new one is drawn. ``stop``: tokens that end the answer. ``logprobs``: -1 = none,
-        else of each token and of so many most probable ones; ``prompt_logprobs``: also of the prompt's tokens. ``min_tokens``: no token of
-        ``stop`` is drawn before the answer has so many.
+        ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
+        ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
 
-        Raises :class:`UsageError` if the question cannot be answered, :class:`NoCapacity` if too many others wait, and
-        :class:`Unavailable` if nobody answers for ``client_patience_s``.
+        Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
+        replica responds for ``client_patience_s``.
         """
         with self._replicas.used():
             model = await self._replicas.model()
             _check(prompt, max_tokens, model)
             sampling = sampling or m.Sampling()
-            if not sampling.top_p:  # The smallest set of tokens has one. Older PNodes refuse 0.
+            if not sampling.top_p:  # A top_p of 0 keeps one token. Older PNodes refuse 0.
                 sampling = replace(sampling, temperature=0.0, top_p=1.0)
-            question = m.Ask(
+            request = m.Ask(
                 serving="",
                 token="",
                 prompt=tuple(prompt),
@@ -145,145 +153,154 @@ class Answers:
                 prompt_logprobs=prompt_logprobs,
                 min_tokens=min_tokens if stop else 0,
             )
-            answer = _Answer(question=question, tokenizer=model.tokenizer, heard_at=asyncio.get_running_loop().time())
-            while not answer.finish:
-                if (finish := answer.ended()) and answer.lost is not None:  # Only the last message was lost.
-                    yield Piece(
-                        finish=finish, fingerprint=answer.fingerprint, peer=answer.peer, certified=answer.certified
+            completion = _Completion(
+                request=request, tokenizer=model.tokenizer, heard_at=asyncio.get_running_loop().time()
+            )
+            while not completion.finish:
+                if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
+                    yield TokenChunk(
+                        finish=finish,
+                        fingerprint=completion.fingerprint,
+                        peer=completion.peer,
+                        certified=completion.certified,
                     )
                     return
-                # Without a token, there is no more to compute than for a new question.
-                waits = answer.lost is not None and bool(answer.given)
-                if waits:
-                    await self._turns.take(len(prompt) + len(answer.given), max(1, len(self._replicas.ready)))
+                # A failover without tokens costs no more than a new request, so it is not queued.
+                queued = completion.lost is not None and bool(completion.given)
+                if queued:
+                    await self._failover.acquire(len(prompt) + len(completion.given), max(1, len(self._replicas.ready)))
                 try:
-                    async with aclosing(self._part(answer)) as pieces:
-                        async for piece in pieces:
-                            if waits:  # It goes on, or waits there for others.
-                                self._turns.give()
-                                waits = False
-                            yield piece
+                    async with aclosing(self._stream_from_replica(completion)) as chunks:
+                        async for chunk in chunks:
+                            if queued:  # The replica has resumed it, or has queued it.
+                                self._failover.release()
+                                queued = False
+                            yield chunk
                 finally:
-                    if waits:
-                        self._turns.give()
+                    if queued:
+                        self._failover.release()
 
-    async def _part(self, answer: _Answer) -> AsyncGenerator[Piece]:
-        """What one replica answers, until the end or its loss."""
-        replica = await self._choose(answer)
+    async def _stream_from_replica(self, completion: _Completion) -> AsyncGenerator[TokenChunk]:
+        """Streams the completion from the best replica, until it is finished or that replica fails."""
+        replica = await self._choose_replica(completion)
         limits, loop = self._client.limits, asyncio.get_running_loop()
         asked_at = loop.time()
-        self._asked[replica.token] = self._asked.get(replica.token, 0) + 1
-        question = answer.ask(replica)
+        self._open_requests[replica.token] = self._open_requests.get(replica.token, 0) + 1
+        request = completion.ask(replica)
         try:
-            async with aclosing(self._client.data.answer(replica.addresses, question)) as pieces:
-                while not answer.finish:
+            async with aclosing(self._client.data.answer(replica.addresses, request)) as chunks:
+                while not completion.finish:
                     async with asyncio.timeout(limits.response_silence_s):
-                        piece = await anext(pieces, None)
-                    if piece is None:
-                        raise Unavailable(f"PNode {replica.peer[:12]} has ended the answer too early")
+                        chunk = await anext(chunks, None)
+                    if chunk is None:
+                        raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
                     if replica.peer in self._replicas.distrusted:
                         raise Unavailable(f"the results of PNode {replica.peer[:12]} were wrong")
                     self._failures.pop(_identity(replica), None)
-                    answer.heard_at = loop.time()
-                    taken = answer.take(piece)
-                    if piece.finish and replica.audited and question.max_tokens:
+                    completion.heard_at = loop.time()
+                    new = completion.append(chunk)
+                    if chunk.finish and replica.audited and request.max_tokens:
                         try:
-                            self._report(replica, question, answer, piece)
+                            self._check_receipt(replica, request, completion, chunk)
                         except ProtocolError:
-                            answer.finish = ""
-                            yield replace(taken, finish="")
+                            completion.finish = ""
+                            yield replace(new, finish="")
                             raise
-                    yield taken
+                    yield new
         except TimeoutError:
-            self._lost(replica, answer, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
+            self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
         except (Unavailable, Refused, ProtocolError) as error:
-            self._lost(replica, answer, error, asked_at)
+            self._record_failure(replica, completion, error, asked_at)
         finally:
-            self._asked[replica.token] -= 1
-            if not self._asked[replica.token]:
-                del self._asked[replica.token]
+            self._open_requests[replica.token] -= 1
+            if not self._open_requests[replica.token]:
+                del self._open_requests[replica.token]
 
-    def _report(self, replica: m.Replica, question: m.Ask, answer: _Answer, last: m.Answered) -> None:
-        """Pass on what an uncertified PNode has signed. Raises :class:`ProtocolError` if it is not what it has answered here."""
-        tokens = tuple(answer.given[question.given :])
+    def _check_receipt(self, replica: m.Replica, request: m.Ask, completion: _Completion, last: m.Answered) -> None:
+        """Reports an untrusted PNode's receipt for auditing. Raises :class:`ProtocolError` if it does not match the response."""
+        tokens = tuple(completion.given[request.given :])
         signed = last.receipt[0] if last.receipt else None
         try:
-            if signed is None or not answer.ended():
-                raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its answer, or not finished it")
+            if signed is None or not completion.ended():
+                raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its response, or not finished it")
             receipt = ResponseReceipt.from_bytes(signed.body)
-            if receipt != ResponseReceipt.of(question, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
-                raise ProtocolError(f"PNode {replica.peer[:12]} has signed something else than it has answered")
+            if receipt != ResponseReceipt.of(request, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
+                raise ProtocolError(f"PNode {replica.peer[:12]} has signed something other than its response")
         except ProtocolError:
             self._unsigned.add(replica.peer)
             raise
-        report = asyncio.create_task(self._pass_on(replica.peer, signed), name="report of an answer")
+        report = asyncio.create_task(self._send_receipt(replica.peer, signed), name="response receipt")
         self._reports.add(report)
         report.add_done_callback(self._reports.discard)
 
-    async def _pass_on(self, peer: PeerId, receipt: m.Signed) -> None:
+    async def _send_receipt(self, peer: PeerId, receipt: m.Signed) -> None:
         try:
             await self._client.expect(m.ReportAnswer(receipt=receipt), m.AnswerReported)
         except ProtocolError:
             self._unsigned.add(peer)  # The signature is wrong.
         except DCNRError:
-            pass  # It was only one of many answers.
+            pass  # Audits sample many responses, so one receipt may be lost.
 
-    # --- choosing -------------------------------------------------------------------------------------------
+    # --- choosing a replica ---------------------------------------------------------------------------------
 
-    async def _choose(self, answer: _Answer) -> m.Replica:
-        """The best replica, when one is ready. Raises :class:`Unavailable` with the reason if that takes too long."""
+    async def _choose_replica(self, completion: _Completion) -> m.Replica:
+        """Waits for a ready replica, and returns the best one. Raises :class:`Unavailable` with the reason if that takes too long."""
         loop = asyncio.get_running_loop()
         while True:
-            if (await self._replicas.model()).tokenizer != answer.tokenizer:
+            if (await self._replicas.model()).tokenizer != completion.tokenizer:
                 raise Unavailable(
                     f"{self._target!r} has become a model for which these tokens mean another text: ask again"
                 )
             now = loop.time()
             ready = [replica for replica in self._replicas.ready if replica.peer not in self._unsigned]
-            if ready and answer.question.min_tokens:
+            if ready and completion.request.min_tokens:
                 ready = [replica for replica in ready if MIN_TOKENS in replica.features]
                 if not ready:
                     raise NotInThisVersion(
                         "min_tokens: the orchestrator or the PNodes that serve this model are too old for it",
                         argument="min_tokens",
                     )
-            rested = [replica for replica in ready if self._rests_until(replica) <= now]
-            if rested:
+            available = [replica for replica in ready if self._backoff_until(replica) <= now]
+            if available:
                 return min(
-                    rested, key=lambda replica: (replica.serving_class != answer.serving_class, self._cost(replica))
+                    available,
+                    key=lambda replica: (replica.serving_class != completion.serving_class, self._cost(replica)),
                 )
-            if ready and isinstance(answer.lost, NoCapacity) and not answer.given:
-                raise answer.lost
-            left_s = max(answer.heard_at, self._replicas.moved_at) + self._client.limits.client_patience_s - now
+            if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
+                raise completion.lost
+            left_s = max(completion.heard_at, self._replicas.moved_at) + self._client.limits.client_patience_s - now
             if left_s <= 0:
-                why = self.reason or answer.lost or "the PNodes do not finish loading the model"
-                raise Unavailable(f"nobody answers for {self._target!r}: {why}")
-            await self._replicas.changed(min(left_s, *(self._rests_until(replica) - now for replica in ready), left_s))
+                why = self.reason or completion.lost or "the PNodes do not finish loading the model"
+                raise Unavailable(f"no replica serves {self._target!r}: {why}")
+            await self._replicas.changed(
+                min(left_s, *(self._backoff_until(replica) - now for replica in ready), left_s)
+            )
 
-    def _rests_until(self, replica: m.Replica) -> float:
+    def _backoff_until(self, replica: m.Replica) -> float:
         failure = self._failures.get(_identity(replica))
         return 0.0 if failure is None else failure.until
 
     def _cost(self, replica: m.Replica) -> tuple[bool, bool, float]:
-        """Of one more answer there. Uncertified PNodes answer what others have no time for."""
-        others = max(replica.open + replica.waiting, self._asked.get(replica.token, 0))
+        """Sort key for the replica of one more request. Untrusted PNodes get the requests that trusted ones have no time for."""
+        others = max(replica.open + replica.waiting, self._open_requests.get(replica.token, 0))
         return replica.waiting > 0, replica.audited, replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
 
-    def _lost(self, replica: m.Replica, answer: _Answer, error: DCNRError, asked_at: float) -> None:
-        """Prefer other replicas for a while. The orchestrator notices by itself that a PNode is gone, but not that this client cannot
-        reach it."""
+    def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
+        """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
         limits, now = self._client.limits, asyncio.get_running_loop().time()
-        answer.lost, answer.attempts = error, answer.attempts + 1
-        if answer.attempts >= _ATTEMPTS:
+        completion.lost, completion.attempts = error, completion.attempts + 1
+        if completion.attempts >= _ATTEMPTS:
             raise error
         before = self._failures.get(_identity(replica))
         if before is not None and asked_at <= before.at:
             return
         known = set(map(_identity, self._replicas.ready))
-        self._failures = {key: one for key, one in self._failures.items() if key in known or one.until > now}
+        self._failures = {
+            key: failure for key, failure in self._failures.items() if key in known or failure.until > now
+        }
         count = 1 if before is None else before.count + 1
         pause_s = min(limits.redial_most_s * 2.0 ** (count - 1), limits.serving_retry_s)
-        self._failures[_identity(replica)] = _Failure(count=count, at=now, until=now + pause_s)
+        self._failures[_identity(replica)] = _Backoff(count=count, at=now, until=now + pause_s)
         if count > 1 and not isinstance(error, NoCapacity):
             self._replicas.avoid(replica.peer)
 
@@ -294,73 +311,73 @@ def _identity(replica: m.Replica) -> tuple[PeerId, str]:
 
 
 def _check(prompt: Sequence[int], max_tokens: int, model: Model) -> None:
-    """Raises :class:`UsageError`. Programs recognise the first sentence."""
+    """Raises :class:`UsageError` for an empty prompt or one that exceeds the context. Programs recognize the first sentence."""
     if not prompt:
         raise UsageError("the prompt has no tokens", argument="prompt")
     if len(prompt) + max_tokens > model.context:
         raise UsageError(
             f"This model's maximum context length is {model.context} tokens. However, you requested {len(prompt) + max_tokens} tokens "
-            f"({len(prompt)} in the prompt, {max_tokens} for the answer)",
+            f"({len(prompt)} in the prompt, {max_tokens} for the completion)",
             argument="max_tokens",
         )
 
 
 @dataclass(slots=True, kw_only=True)
-class _Answer:
-    """A question, and what has been answered."""
+class _Completion:
+    """The state of one request and its completion so far, which survives a failover."""
 
-    question: m.Ask
+    request: m.Ask
     tokenizer: str
-    """The one whose tokens the question has."""
+    """The sha256 of the tokenizer that the request's token ids belong to."""
     heard_at: float
-    """When a PNode has sent something last."""
+    """Loop time of the newest chunk, or of the start."""
     given: list[int] = field(default_factory=list)
     finish: str = ""
     serving_class: str = ""
-    """Of the PNode that has answered last."""
+    """Serving class of the replica that was used last. A failover prefers the same one."""
     lost: DCNRError | None = None
-    """Why that has not finished the answer."""
+    """The error with which the last replica failed."""
     attempts: int = 0
-    """So many PNodes in a row have added nothing to it."""
+    """Number of consecutive replicas that failed without progress."""
     fingerprint: str = ""
     peer: PeerId = PeerId("")
     certified: bool = True
     scored: int = 0
     """Number of the prompt's tokens whose logprobs have arrived."""
-    _skipped: int = 0
-    """The same, of this replica."""
+    _scored_by_replica: int = 0
+    """Number of prompt logprobs that the current replica has sent, duplicates included."""
 
     def ask(self, replica: m.Replica) -> m.Ask:
-        """The question for a replica, with the tokens so far."""
-        self.serving_class, self._skipped = replica.serving_class, 0
+        """Switches to a replica, and returns the request for it, whose prompt includes the tokens so far."""
+        self.serving_class, self._scored_by_replica = replica.serving_class, 0
         self.fingerprint = f"{replica.serving[:12]}-{replica.serving_class[:12]}"
         self.peer, self.certified = replica.peer, not replica.audited
         return replace(
-            self.question,
+            self.request,
             serving=replica.serving,
             token=replica.token,
-            prompt=(*self.question.prompt, *self.given),
+            prompt=(*self.request.prompt, *self.given),
             given=len(self.given),
-            prompt_logprobs=self.question.prompt_logprobs and self.scored < len(self.question.prompt) - 1,
+            prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,
         )
 
     def ended(self) -> str:
-        """Why the tokens so far are the complete answer; '' = they are not."""
-        if self.given and self.given[-1] in self.question.stop:
+        """The finish reason that follows from the tokens so far; '' = the completion is unfinished."""
+        if self.given and self.given[-1] in self.request.stop:
             return STOP
-        return LENGTH if len(self.given) >= self.question.max_tokens > 0 else ""
+        return LENGTH if len(self.given) >= self.request.max_tokens > 0 else ""
 
-    def take(self, answered: m.Answered) -> Piece:
-        """``answered`` without what an earlier replica has sent already."""
+    def append(self, answered: m.Answered) -> TokenChunk:
+        """Records a replica's chunk, and returns it without the prompt logprobs that an earlier replica has sent."""
         if answered.tokens or answered.prompt_logprobs:
             self.attempts = 0
         self.given += answered.tokens
         self.finish = answered.finish
-        first, last = self.scored - self._skipped, len(self.question.prompt) - 1 - self._skipped
+        first, last = self.scored - self._scored_by_replica, len(self.request.prompt) - 1 - self._scored_by_replica
         scores = answered.prompt_logprobs[max(first, 0) : max(last, 0)]
-        self._skipped += len(answered.prompt_logprobs)
+        self._scored_by_replica += len(answered.prompt_logprobs)
         self.scored += len(scores)
-        return Piece(
+        return TokenChunk(
             tokens=answered.tokens,
             logprobs=answered.logprobs,
             finish=answered.finish,
@@ -372,36 +389,35 @@ class _Answer:
         )
 
 
-class _Turns:
-    """Lets answers that have lost their PNode continue one after another, the shortest first. Each has to be computed again up to where it was,
-    and if all were at the same time, all of them would wait for the longest one."""
+class _FailoverQueue:
+    """Resumes requests after a failover in turns, shortest first. Each needs a new prefill; all at once would wait for the longest one."""
 
     def __init__(self) -> None:
         self._taken = 0
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
         self._count = 0
 
-    async def take(self, length: int, at_once: int) -> None:
-        """Wait for a turn, of which there are ``at_once``."""
+    async def acquire(self, length: int, concurrency: int) -> None:
+        """Waits for one of ``concurrency`` turns. ``length``: the tokens to prefill."""
         self._count += 1
         turn = asyncio.get_running_loop().create_future()
         heapq.heappush(self._waiting, (length, self._count, turn))
-        # Those that were lost together should all be here before the first one goes on.
-        asyncio.get_running_loop().call_later(_TOGETHER_S, self._next, at_once)
+        # Requests that were lost together should all be queued before the first one resumes.
+        asyncio.get_running_loop().call_later(_TOGETHER_S, self._next, concurrency)
         try:
             await turn
         except asyncio.CancelledError:
             if turn.done() and not turn.cancelled():
-                self.give()
+                self.release()
             raise
 
-    def give(self) -> None:
-        """Let the next one go on."""
+    def release(self) -> None:
+        """Ends a turn, so that the next request resumes."""
         self._taken -= 1
         self._next(self._taken + 1)
 
-    def _next(self, at_once: int) -> None:
-        while self._waiting and self._taken < at_once:
+    def _next(self, concurrency: int) -> None:
+        while self._waiting and self._taken < concurrency:
             turn = heapq.heappop(self._waiting)[2]
             if not turn.done():
                 turn.set_result(None)
@@ -409,4 +425,4 @@ class _Turns:
 
 
 _TOGETHER_S = 0.05
-"""Connections to a lost PNode end within this time."""
+"""Time within which all connections to a lost PNode end."""

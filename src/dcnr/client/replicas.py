@@ -1,4 +1,4 @@
-"""What a client knows of the PNodes that answer for a model, as the orchestrator tells it."""
+"""A client's view of a model's replicas, which the orchestrator streams to it."""
 
 from __future__ import annotations
 
@@ -34,50 +34,50 @@ class OrchestratorClient(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Model:
-    """What answers are computed with. It changes when a release is promoted, and when a session goes on."""
+    """The model version that replicas serve. It changes when a release is promoted, and when a session has a newer checkpoint."""
 
     name: str
-    """As it was asked for."""
+    """The name under which the client requested the model."""
     network: NetworkId
     definition: Definition
     context: int
-    """Longest text in tokens, the answer included."""
+    """Maximum length of prompt and completion together, in tokens."""
     tokenizer: str
-    """The sha256 of its file, for :meth:`~dcnr.client.requests.Requests.tokenizer_of`; '' = there is none."""
+    """The sha256 of the tokenizer's file, for :meth:`~dcnr.client.requests.Requests.tokenizer_of`; '' = there is none."""
     release: Release | None
-    """The one with these weights, or with which their session began. It has the chat template and the defaults for generated text."""
+    """The release with these weights, or from which their session started. It has the chat template and the sampling defaults."""
     session: str
-    """Whose checkpoint it is; '' = the weights are those of the release."""
+    """The session whose checkpoint is served; '' = the weights are those of the release."""
     step: int
 
 
-class Replicas:
-    """Follows the replicas of one model while somebody uses them."""
+class ReplicaTracker:
+    """Subscribes to the replicas of one model while the client uses them."""
 
     def __init__(self, client: OrchestratorClient, target: str, precision: str) -> None:
         self.ready: tuple[m.Replica, ...] = ()
-        """Those that answer now."""
+        """The replicas that accept requests now."""
         self.distrusted: frozenset[PeerId] = frozenset()
         """PNodes whose results were wrong lately."""
         self.reason = ""
-        """Why there is none, and none is loading the model."""
+        """The reason why no replica is ready or loading."""
         self.moved_at = 0.0
-        """When something has changed there, in seconds of the loop."""
+        """Loop time of the orchestrator's newest update."""
         self._client = client
-        self._wanted = m.FollowReplicas(target=target, precision=precision)
+        self._request = m.FollowReplicas(target=target, precision=precision)
         self._model: Model | None = None
         self._error: DCNRError | None = None
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._users = 0
-        self._rest: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
 
     @contextlib.contextmanager
     def used(self) -> Iterator[None]:
-        """Follow them meanwhile, and for a while after that."""
-        if self._rest is not None:
-            self._rest.cancel()
-            self._rest = None
+        """Keeps the subscription open during the block, and for ``serving_ttl_s`` after the last use."""
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         if self._task is None or self._task.done():
             self._start()
         self._users += 1
@@ -86,90 +86,89 @@ class Replicas:
         finally:
             self._users -= 1
             if not self._users:
-                self._rest = asyncio.get_running_loop().call_later(self._client.limits.serving_ttl_s, self._stop)
+                self._idle_timer = asyncio.get_running_loop().call_later(self._client.limits.serving_ttl_s, self._stop)
 
     async def close(self) -> None:
-        if self._rest is not None:
-            self._rest.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         task = self._task
         self._stop()
         if task is not None:
             await asyncio.wait({task})
 
     async def model(self) -> Model:
-        """Raises :class:`Unavailable` if nobody tells it within ``client_patience_s``, and the orchestrator's refusal."""
+        """Waits for the served model version. Raises the orchestrator's refusal, or :class:`Unavailable` after ``client_patience_s``."""
         end = asyncio.get_running_loop().time() + self._client.limits.client_patience_s
         while self._model is None:
             left_s = end - asyncio.get_running_loop().time()
             if left_s <= 0:
-                raise Unavailable(f"no orchestrator tells who answers for {self._wanted.target!r}")
+                raise Unavailable(f"no orchestrator names the replicas of {self._request.target!r}")
             await self.changed(left_s)
         return self._model
 
     async def changed(self, within_s: float) -> None:
-        """Wait for news. Raises the orchestrator's refusal."""
+        """Waits up to ``within_s`` for the next update. Raises the orchestrator's refusal."""
         if self._error is not None:
             raise self._error
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._news.wait()
+                await self._changed.wait()
 
     def avoid(self, peer: PeerId) -> None:
-        """Tell the orchestrator that this client gets no answers from a PNode, so that another one is found. It remembers that for a while
-        only."""
-        self._wanted = replace(self._wanted, avoid=tuple(dict.fromkeys((*self._wanted.avoid, peer))))
+        """Reports a PNode that does not respond to this client, so that the orchestrator adds another replica. The report expires."""
+        self._request = replace(self._request, avoid=tuple(dict.fromkeys((*self._request.avoid, peer))))
         if self._task is not None:
             self._task.cancel()
         self._start()
 
     def _start(self) -> None:
         self._error = None
-        self._task = asyncio.create_task(self._follow(), name=f"replicas of {self._wanted.target}")
+        self._task = asyncio.create_task(self._follow(), name=f"replicas of {self._request.target}")
 
     def _stop(self) -> None:
-        """What is known now will soon be wrong."""
+        """Ends the subscription, and forgets its state, which would become stale."""
         if self._task is not None:
             self._task.cancel()
         self._task = self._model = None
-        self.ready, self._wanted = (), replace(self._wanted, avoid=())
+        self.ready, self._request = (), replace(self._request, avoid=())
 
     async def _follow(self) -> None:
         limits = self._client.limits
         pause_s = limits.redial_first_s
         while True:
             try:
-                async with aclosing(self._client.stream(self._wanted, watched=True)) as stream:
-                    async for news in stream:
-                        assert isinstance(news, m.Replicas)
+                async with aclosing(self._client.stream(self._request, watched=True)) as stream:
+                    async for update in stream:
+                        assert isinstance(update, m.Replicas)
                         pause_s = limits.redial_first_s
-                        self._take(news)
+                        self._apply(update)
             except Unavailable:
-                pass  # PNodes go on answering without an orchestrator.
+                pass  # Replicas keep serving without an orchestrator.
             except DCNRError as error:
                 self._error = error
-                self._tell()
+                self._notify()
                 return
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, limits.redial_most_s)
 
-    def _take(self, news: m.Replicas) -> None:
-        if news.definition:  # It is only sent with other weights.
+    def _apply(self, update: m.Replicas) -> None:
+        if update.definition:  # The definition is only sent when the weights change.
             self._model = Model(
-                name=news.target,
-                network=news.network,
-                definition=from_canonical_json(news.definition),
-                context=news.context,
-                tokenizer=news.tokenizer,
-                release=Release.from_bytes(news.description) if news.description else None,
-                session=news.session,
-                step=news.step,
+                name=update.target,
+                network=update.network,
+                definition=from_canonical_json(update.definition),
+                context=update.context,
+                tokenizer=update.tokenizer,
+                release=Release.from_bytes(update.description) if update.description else None,
+                session=update.session,
+                step=update.step,
             )
-        self.ready = tuple(replica for replica in news.replicas if replica.state == "ready")
-        self.reason = news.reason
-        self.distrusted = frozenset(news.distrusted)
+        self.ready = tuple(replica for replica in update.replicas if replica.state == "ready")
+        self.reason = update.reason
+        self.distrusted = frozenset(update.distrusted)
         self.moved_at = asyncio.get_running_loop().time()
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
-        self._news.set()
-        self._news = asyncio.Event()
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()

@@ -1,4 +1,4 @@
-"""What a client asks of a network: one method for each request, and the text that a session generates."""
+"""The client's calls to a network's orchestrators, one method per request, and text generation."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Self
 
-from dcnr.client.inference import Answers
+from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool, Reply
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
@@ -28,7 +28,7 @@ from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
 PREFIX_LEAST = 4
-"""Shortest beginning of an id that is accepted in its place: shorter ones are probably typing errors."""
+"""Shortest prefix that is accepted in place of an id: shorter ones are probably typing errors."""
 
 
 class Requests:
@@ -69,11 +69,11 @@ class Requests:
         await self._orchestrators.close()
 
     async def expect(self, message: m.Message, kind: type[Reply]) -> Reply:
-        """See :meth:`OrchestratorPool.expect`."""
+        """Sends a request, and returns its reply of type ``kind``: see :meth:`OrchestratorPool.expect`."""
         return await self._orchestrators.expect(message, kind)
 
     def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]:
-        """See :meth:`OrchestratorPool.stream`."""
+        """Sends a request, and streams its replies: see :meth:`OrchestratorPool.stream`."""
         return self._orchestrators.stream(message, watched)
 
     # --- queries -------------------------------------------------------------------------------------------
@@ -83,12 +83,11 @@ class Requests:
         return (await self.expect(m.ListNodes(), m.NodeList)).nodes
 
     async def drain(self, peer: str, on: bool = True) -> PeerId:
-        """Drain a PNode, given by its id or a unique prefix: it hands over what it hosts and takes nothing new. ``on`` false
-        makes it available again."""
+        """Drains a PNode, by id or unique prefix: it hands over what it hosts and takes nothing new. ``on`` false undoes that."""
         return (await self.expect(m.DrainNode(peer=peer, on=on), m.Draining)).peer
 
     async def invite(self, uses: int, valid_s: float) -> m.InviteCreated:
-        """Create a join key for so many machines."""
+        """Creates an invite with which ``uses`` machines can join."""
         return await self.expect(m.CreateInvite(uses=uses, valid_s=valid_s), m.InviteCreated)
 
     async def revoke_invite(self, invite: str, members: bool) -> None:
@@ -96,7 +95,7 @@ class Requests:
         await self.expect(m.RevokeInvite(invite=invite, members=members), m.InviteRevoked)
 
     async def invites(self, invite: str = "") -> m.InviteList:
-        """All invites of the community, or one, given by its id or the beginning of it, with the machines that have joined by it."""
+        """All invites of the community, or the one with this id or prefix, with the machines that have joined by it."""
         return await self.expect(m.ListInvites(invite=invite), m.InviteList)
 
     async def block(self, peer: str, on: bool = True) -> PeerId:
@@ -104,8 +103,7 @@ class Requests:
         return (await self.expect(m.BlockPeer(peer=PeerId(peer), undo=not on), m.PeerBlocked)).peer
 
     async def credit(self, entries: bool = False) -> m.CreditList:
-        """The validated work of all PNodes of the community, the same from every orchestrator. ``entries``: also the signed entries
-        from which it follows."""
+        """The validated work of all PNodes, the same from every orchestrator. ``entries``: also the signed ledger entries behind it."""
         return await self.expect(m.ListCredit(entries=entries), m.CreditList)
 
     async def charters(self) -> tuple[bytes, ...]:
@@ -121,15 +119,17 @@ class Requests:
         await self.expect(m.Certify(certificate=certificate), m.Certified)
 
     async def certificates(self) -> m.CertificateList:
-        """Whom the operators of the community have certified."""
+        """The certificates that the community's operators have issued for PNodes."""
         return await self.expect(m.ListCertificates(), m.CertificateList)
 
     async def status(self) -> m.Status:
         return await self.expect(m.GetStatus(), m.Status)
 
     async def mirrored(self, part: str = "work") -> m.MirrorState | None:
-        """Wait for a few seconds until the mirror has what the store has now: its ``work``, or what is about its ``community``. Then it is
-        0 s behind. ``None`` = there is no mirror."""
+        """Waits a few seconds for the mirror to catch up with one ``part`` of the store, ``work`` or ``community``.
+
+        Returns the mirror's state, whose lag is then 0 s; ``None`` = there is no mirror.
+        """
         return next(iter((await self.expect(m.GetStatus(mirrored=part), m.Status)).mirror), None)
 
     async def recall(self, session: str, objects: Sequence[str]) -> int:
@@ -183,7 +183,7 @@ class Requests:
         return info_of((await self.expect(m.ListReleases(name=name), m.ReleaseList)).releases[0])
 
     async def named_release(self, name: str) -> ReleaseInfo | None:
-        """The same; ``None`` if there is none."""
+        """Finds a release as :meth:`release` does, but returns ``None`` if there is none."""
         try:
             return await self.release(name)
         except (UnknownName, Refused):  # See :meth:`releases`.
@@ -196,10 +196,7 @@ class Requests:
             yield record
 
     async def dataset(self, name: str) -> tuple[DatasetId, bytes]:
-        """Find a dataset by id, unique prefix of an id, or name (then the newest one). Returns id and manifest.
-
-        Raises :class:`UnknownName`.
-        """
+        """Returns the id and manifest of a dataset, by id, unique prefix, or name (then the newest one). Raises :class:`UnknownName`."""
         _check_text("the dataset's name", name)
         try:
             dataset, manifest = await self.data.get_dataset(name)
@@ -223,10 +220,8 @@ class Requests:
             return to_file(sealed, ())
 
     async def delete_data(self, name: str) -> DatasetId:
-        """Delete a dataset, named as in :meth:`dataset`.
-
-        Raises :class:`UnknownName`, and :class:`Refused` while an unfinished session uses it.
-        """
+        """Deletes a dataset, found as by :meth:`dataset`. Raises :class:`UnknownName`, and :class:`Refused` while an unfinished session
+        uses it."""
         _check_text("the dataset's name", name)
         try:
             return DatasetId(await self.data.delete_dataset(name))
@@ -244,12 +239,10 @@ class Requests:
         top_p: float = 1.0,
         seed: int = 0,
     ) -> AsyncIterator[str]:
-        """Generate the text after ``prompt``, piece by piece, with a session's newest commit. The prompt is not repeated.
+        """Streams the completion of ``prompt``, without the prompt, from a session's newest checkpoint or from a release.
 
-        The prompt is tokenized as by ``transformers``, with the tokenizer's BOS token. The text ends after ``max_tokens``, or at an end
-        token of the model.
-
-        ``target`` is a session, a model (then its newest session with a commit), or a release, by id, prefix or name.
+        The prompt is tokenized as by ``transformers``, with the BOS token. The completion ends after ``max_tokens``, or at an end token.
+        ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name.
         """
         info = await self.trained(target)
         async for piece in self.generate_from(info, prompt, max_tokens, temperature, top_p, seed):
@@ -264,7 +257,7 @@ class Requests:
         top_p: float,
         seed: int,
     ) -> AsyncIterator[str]:
-        """The same as :meth:`generate`, for a known session or release."""
+        """Streams a completion as :meth:`generate` does, from a session or release that was looked up already."""
         check_prompt(prompt)
         check_sampling_seed(seed)
         tokenizer = await self.tokenizer(info)
@@ -284,10 +277,9 @@ class Requests:
         )
         ends = end_tokens(generation, tokenizer.added, tokenizer.separator)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
-        # The weights of a running session are on its PNodes already, and the next question will be about newer ones.
-        alone = isinstance(info, ReleaseInfo) or info.state in ENDED_STATES
-        async with aclosing(self._drawn(request, own_sampling(generation), ends, alone)) as drawn:
-            async for token in drawn:
+        training = not isinstance(info, ReleaseInfo) and info.state not in ENDED_STATES
+        async with aclosing(self._tokens(request, own_sampling(generation), ends, training)) as generated:
+            async for token in generated:
                 if token in ends:
                     break
                 if piece := text.push(token):
@@ -295,13 +287,12 @@ class Requests:
         if rest := text.finish():
             yield rest
 
-    async def _drawn(
-        self, request: m.Generate, defaults: m.Sampling, ends: Sequence[int], alone: bool
+    async def _tokens(
+        self, request: m.Generate, defaults: m.Sampling, ends: Sequence[int], training: bool
     ) -> AsyncGenerator[int]:
-        """The tokens of a text. ``alone``: of one PNode that keeps what it has computed, if one can have the whole model. Otherwise of
-        several, which compute the complete text for each token, and do not follow the model's sampling ``defaults``."""
+        """Streams token ids from the generator that :func:`choose_generator` picks. The uncached one ignores the sampling ``defaults``."""
         async with self.answers(request.target) as answers:
-            if alone and await answers.fits(len(request.prompt) + request.max_tokens):
+            if await choose_generator(answers, tokens=len(request.prompt) + request.max_tokens, training=training):
                 pieces = answers.stream(
                     request.prompt,
                     max_tokens=request.max_tokens,
@@ -314,21 +305,19 @@ class Requests:
                         for token in piece.tokens:
                             yield token
                 return
-        async with aclosing(self.stream(request)) as replies:
-            async for reply in replies:
-                assert isinstance(reply, m.Generated)
-                if reply.token >= 0:  # The first record names the session and step; it carries no token.
-                    yield reply.token
+        async with aclosing(uncached_tokens(self, request)) as tokens:
+            async for token in tokens:
+                yield token
 
     def answers(self, target: str, precision: str = "") -> Answers:
-        """Answers of a release, of ``current`` (the one that was promoted last), of a session or a model, for programs that ask often.
+        """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.
 
         ``precision``: of the weights, ``fp16`` (the default) or ``float32``.
         """
         return Answers(self, target, precision)
 
     async def trained(self, target: str) -> m.SessionInfo | ReleaseInfo:
-        """Whose weights ``target`` means: see :meth:`generate`. Raises the errors of :meth:`newest_commit`."""
+        """Resolves ``target`` to a session or release, as :meth:`generate` does. Raises the errors of :meth:`newest_commit`."""
         try:
             return await self.newest_commit(target)
         except (UnknownName, NotFound):
@@ -351,13 +340,13 @@ class Requests:
         return None
 
     async def newest_commit(self, target: str) -> m.SessionInfo:
-        """Find the session for :meth:`generate`: ``target`` itself, or the newest session of that model with a commit.
+        """Finds the session ``target``, or the newest session of that model that has a checkpoint.
 
-        Raises :class:`UnknownName`, :class:`NotFound` without a commit, :class:`UsageError` for an ambiguous beginning.
+        Raises :class:`UnknownName`, :class:`NotFound` without a checkpoint, and :class:`UsageError` for an ambiguous prefix.
         """
-        mine = _meant(target, await self.sessions())
-        committed = [s for s in mine if s.committed_step > 0]
-        if not mine:
+        sessions = _matching(target, await self.sessions())
+        committed = [s for s in sessions if s.committed_step > 0]
+        if not sessions:
             raise UnknownName(f"there is no session or trained model {target!r}: `dcnr session list` shows all")
         if not committed:
             raise NotFound(f"{target!r} has no checkpoint yet, which generating text needs")
@@ -394,7 +383,7 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
 
 
 def check_prompt(prompt: str) -> None:
-    """Raises :class:`UsageError` if it is empty or contains invalid UTF-8."""
+    """Raises :class:`UsageError` if the prompt is empty or contains invalid UTF-8."""
     _check_text("the prompt", prompt)
     if not prompt:
         raise UsageError("the prompt is empty")
@@ -408,18 +397,16 @@ def _check_text(what: str, given: str) -> None:
         raise UsageError(f"{what} {given!r}: found invalid UTF-8 at character {error.start + 1}") from error
 
 
-def _meant(target: str, sessions: Sequence[m.SessionInfo]) -> list[m.SessionInfo]:
-    """The session, or the sessions of the model, with this id, name or beginning of an id. Empty if there is none.
-
-    Raises :class:`UsageError` if several ids begin with it, or several sessions have this name."""
-    whole = named(target, sessions) or [s for s in sessions if target in (s.network, s.network_name)]
-    if whole or len(target) < PREFIX_LEAST:
-        return whole
-    begun = {name for s in sessions for name in (s.session, s.network) if name.startswith(target)}
-    if len(begun) > 1:
-        found = ", ".join(sorted(name[:16] for name in begun))
+def _matching(target: str, sessions: Sequence[m.SessionInfo]) -> list[m.SessionInfo]:
+    """The session, or the model's sessions, with this id, name or id prefix. Raises :class:`UsageError` if that is ambiguous."""
+    exact = named(target, sessions) or [s for s in sessions if target in (s.network, s.network_name)]
+    if exact or len(target) < PREFIX_LEAST:
+        return exact
+    prefixed = {name for s in sessions for name in (s.session, s.network) if name.startswith(target)}
+    if len(prefixed) > 1:
+        found = ", ".join(sorted(name[:16] for name in prefixed))
         raise UsageError(f"{target!r} is ambiguous, several ids begin with it: {found}")
-    return [s for s in sessions if s.session in begun or s.network in begun]
+    return [s for s in sessions if s.session in prefixed or s.network in prefixed]
 
 
 def named(target: str, sessions: Sequence[m.SessionInfo]) -> list[m.SessionInfo]:

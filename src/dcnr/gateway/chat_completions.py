@@ -8,11 +8,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from dcnr.gateway.generation import Form, gateway_of, read_request, read_wanted, respond
+from dcnr.gateway.generation import ResponseFormat, gateway_of, read_generation, read_request, respond
 from dcnr.gateway.messages import read_conversation
 from dcnr.gateway.ports import Tokenizer
-from dcnr.gateway.responses import Part
-from dcnr.gateway.tokenization import finite, shown
+from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.tokenization import finite, token_text
 
 
 async def _chat(request: Request) -> Response:
@@ -21,11 +21,11 @@ async def _chat(request: Request) -> Response:
     if fields.flag("echo"):
         raise fields.refused("echo", "only /v1/completions supports it")
     prompt = await read_conversation(fields, model)
-    top = fields.whole("top_logprobs", 0, 0, gateway.limits.http_logprobs)
+    top = fields.integer("top_logprobs", 0, 0, gateway.limits.http_logprobs)
     scored = fields.flag("logprobs")
     if top and not scored:
         raise fields.refused("top_logprobs", "it needs logprobs: true")
-    wanted = read_wanted(
+    generation = read_generation(
         fields,
         gateway.limits,
         model,
@@ -35,27 +35,27 @@ async def _chat(request: Request) -> Response:
         logprobs=top if scored else -1,
     )
 
-    def choice(number: int, part: Part, message: dict[str, Any]) -> dict[str, Any]:
+    def choice(number: int, part: TextChunk, message: dict[str, Any]) -> dict[str, Any]:
         logprobs = {"content": _entries(model.tokenizer, part)} if scored else None
         return {"index": number, **message, "logprobs": logprobs, "finish_reason": part.finish or None}
 
-    def whole(number: int, part: Part) -> dict[str, Any]:
+    def whole(number: int, part: TextChunk) -> dict[str, Any]:
         return choice(number, part, {"message": {"role": "assistant", "content": part.text, "refusal": None}})
 
-    def chunk(number: int, part: Part, first: bool) -> dict[str, Any]:
+    def chunk(number: int, part: TextChunk, first: bool) -> dict[str, Any]:
         content = {"content": part.text} if part.text or first else {}
         return choice(number, part, {"delta": ({"role": "assistant"} if first else {}) | content})
 
-    form = Form(
+    response_format = ResponseFormat(
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
-    return await respond(request, wanted, form)
+    return await respond(request, generation, response_format)
 
 
-def _entries(tokenizer: Tokenizer, part: Part) -> list[dict[str, Any]]:
+def _entries(tokenizer: Tokenizer, part: TextChunk) -> list[dict[str, Any]]:
     def entry(token: int, logprob: float) -> dict[str, Any]:
         data = tokenizer.raw((token,), begins=False)
-        return {"token": shown(tokenizer, token), "logprob": finite(logprob), "bytes": list(data)}
+        return {"token": token_text(tokenizer, token), "logprob": finite(logprob), "bytes": list(data)}
 
     return [
         entry(one.logprobs.token, one.logprobs.logprob)

@@ -11,11 +11,11 @@ from starlette.routing import Route
 
 from dcnr.gateway.errors import check_length
 from dcnr.gateway.fields import Fields
-from dcnr.gateway.generation import Form, gateway_of, read_request, read_wanted, respond
+from dcnr.gateway.generation import ResponseFormat, gateway_of, read_generation, read_request, respond
 from dcnr.gateway.messages import fewest_tokens
 from dcnr.gateway.ports import Model, Tokenizer
-from dcnr.gateway.responses import Part
-from dcnr.gateway.tokenization import encoded, finite, read_tokens, shown
+from dcnr.gateway.responses import TextChunk
+from dcnr.gateway.tokenization import finite, read_tokens, token_text
 from dcnr.protocol.inference import TokenLogprobs
 
 _MAX_TOKENS = 16
@@ -29,24 +29,24 @@ async def _complete(request: Request) -> Response:
     echo, scored = fields.flag("echo"), fields.get("logprobs") is not None
     # Some clients write false for none.
     scored = scored and fields.get("logprobs") is not False
-    wanted = read_wanted(
+    generation = read_generation(
         fields,
         gateway.limits,
         model,
         prompts,
         max_tokens=_MAX_TOKENS,
-        logprobs=fields.whole("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
+        logprobs=fields.integer("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
         prompt_logprobs=echo and scored,
     )
-    texts = [_Completion(model.tokenizer, question.prompt, echo=echo, scored=scored) for question in wanted.questions]
-    form = Form(
+    texts = [_Completion(model.tokenizer, params.prompt, echo=echo, scored=scored) for params in generation.completions]
+    response_format = ResponseFormat(
         prefix="cmpl",
         kind="text_completion",
         chunk_kind="text_completion",
         choice=lambda number, part: texts[number].choice(number, part),
         chunk=lambda number, part, first: texts[number].choice(number, part),
     )
-    return await respond(request, wanted, form)
+    return await respond(request, generation, response_format)
 
 
 async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[int, ...]]:
@@ -61,7 +61,7 @@ async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[i
             case str() | None:
                 text = Fields({"prompt": one}).text("prompt")
                 check_length("prompt", fewest_tokens(model, len(text)), model.context)
-                tokens = await encoded(model, text, begins=fields.flag("add_special_tokens", True))
+                tokens = await model.tokenizer.tokenize(text, begins=fields.flag("add_special_tokens", True))
             case list():
                 check_length("prompt", len(one), model.context)
                 tokens = read_tokens(fields, "prompt", one, model)
@@ -90,32 +90,32 @@ class _Completion:
         self._offset = 0
         """Of the prompt's next token."""
 
-    def choice(self, number: int, part: Part) -> dict[str, Any]:
+    def choice(self, number: int, part: TextChunk) -> dict[str, Any]:
         """The next part."""
         logprobs = self._logprobs(part) if self._scored else None
         text, self._echoed = self._echoed + part.text, ""
         return {"index": number, "text": text, "logprobs": logprobs, "finish_reason": part.finish or None}
 
-    def _logprobs(self, part: Part) -> dict[str, Any]:
+    def _logprobs(self, part: TextChunk) -> dict[str, Any]:
         names: list[str] = []
         numbers: list[float | None] = []
         top: list[dict[str, float] | None] = []
         offsets: list[int] = []
         for token in self._waiting:
-            names.append(shown(self._tokenizer, token))
+            names.append(token_text(self._tokenizer, token))
             numbers.append(None)
             top.append(None)
-            offsets.append(self._passed(token))
+            offsets.append(self._advance_offset(token))
         self._waiting = []
-        prompt = [(one, self._passed(one.token)) for one in part.prompt_logprobs]
+        prompt = [(one, self._advance_offset(one.token)) for one in part.prompt_logprobs]
         for one, offset in (*prompt, *((scored.logprobs, self._start + scored.start) for scored in part.scored)):
-            names.append(shown(self._tokenizer, one.token))
+            names.append(token_text(self._tokenizer, one.token))
             numbers.append(finite(one.logprob))
             top.append(self._top(one))
             offsets.append(offset)
         return {"tokens": names, "token_logprobs": numbers, "top_logprobs": top, "text_offset": offsets}
 
-    def _passed(self, token: int) -> int:
+    def _advance_offset(self, token: int) -> int:
         """Where a token of the prompt begins. Parts of a character begin where it does."""
         offset = self._offset
         self._offset += len(self._tokenizer.raw((token,), begins=False).decode(errors="ignore"))
@@ -124,12 +124,12 @@ class _Completion:
     def _top(self, one: TokenLogprobs) -> dict[str, float]:
         """The most probable tokens, with the chosen one, whose number is exactly that of ``token_logprobs``: lm-eval compares them. Of tokens
         that look the same, the more probable one counts."""
-        found = {shown(self._tokenizer, one.token): finite(one.logprob)}
+        entries = {token_text(self._tokenizer, one.token): finite(one.logprob)}
         for token, logprob in zip(one.top_tokens, one.top_logprobs, strict=True):
             if token != one.token:
-                name = shown(self._tokenizer, token)
-                found[name] = max(finite(logprob), found.get(name, finite(logprob)))
-        return found
+                name = token_text(self._tokenizer, token)
+                entries[name] = max(finite(logprob), entries.get(name, finite(logprob)))
+        return entries
 
 
 ROUTES = (Route("/v1/completions", _complete, methods=["POST"]),)

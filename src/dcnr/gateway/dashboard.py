@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity
-from dcnr.gateway.ports import Live, Watched
+from dcnr.gateway.ports import LiveState, NetworkState
 
 PUBLIC = "public"
 """The name of routes that need no key."""
@@ -32,8 +32,8 @@ _HEADERS = {
 }
 
 
-def routes(live: Live, first: str, limits: Limits) -> list[Route]:
-    """``first``: the file that ``/`` means."""
+def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
+    """``index``: the file that ``/`` means."""
     viewers: Counter[bool] = Counter()
 
     async def state(request: Request) -> Response:
@@ -54,7 +54,7 @@ def routes(live: Live, first: str, limits: Limits) -> list[Route]:
         async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
             keyed = scope["state"]["keyed"]
             if viewers[keyed] >= limits.dashboard_viewers:
-                raise NoCapacity(f"{limits.dashboard_viewers} pages are open already: try again later")
+                raise NoCapacity(f"{limits.dashboard_viewers} dashboards are open already: try again later")
             viewers[keyed] += 1
             try:
                 await super().__call__(scope, receive, send)
@@ -67,14 +67,14 @@ def routes(live: Live, first: str, limits: Limits) -> list[Route]:
 
     files = (path for path in STATIC.rglob("*") if path.suffix in _TYPES and path.suffix != ".html")
     return [
-        _file("/", STATIC / first),
+        _file("/", STATIC / index),
         *(_file(f"/static/{path.relative_to(STATIC).as_posix()}", path) for path in files),
         Route("/api/v1/state", state, name=PUBLIC),
         Route("/api/v1/events", events, name=PUBLIC),
     ]
 
 
-def details(watched: Watched) -> list[Route]:
+def details(watched: NetworkState) -> list[Route]:
     """What a page asks for when a view is opened."""
 
     async def model(request: Request) -> Response:
@@ -107,9 +107,9 @@ def _file(address: str, path: Path) -> Route:
 
 def patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
     """What makes ``new`` of ``old``: mappings are merged, ``None`` deletes, and everything else replaces."""
-    found: dict[str, Any] = {key: None for key in old if key not in new}
+    changes: dict[str, Any] = {key: None for key in old if key not in new}
     for key, value in new.items():
         before = old.get(key)
         if before is not value and before != value:
-            found[key] = patch(before, value) if isinstance(before, Mapping) and isinstance(value, Mapping) else value
-    return found
+            changes[key] = patch(before, value) if isinstance(before, Mapping) and isinstance(value, Mapping) else value
+    return changes

@@ -53,7 +53,7 @@ class Fields:
         return value
 
     def _encodable(self, name: str, text: str) -> str:
-        if _HALF.search(text):
+        if _LONE_SURROGATE.search(text):
             raise self.wrong(name, "text without lone surrogates (halves of characters)")
         return text
 
@@ -69,12 +69,12 @@ class Fields:
             raise self.wrong(name, f"a number from {least:g} to {most:g}")
         return float(value)
 
-    def whole(self, name: str, default: int, least: int, most: int) -> int:
+    def integer(self, name: str, default: int, least: int, most: int) -> int:
         value = self._values.get(name, default)
-        if isinstance(value, float) and value.is_integer():  # JavaScript has no whole numbers.
+        if isinstance(value, float) and value.is_integer():  # JavaScript has no integer type.
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
-            raise self.wrong(name, f"a whole number from {least} to {most}")
+            raise self.wrong(name, f"an integer from {least} to {most}")
         return value
 
     def fields(self, name: str) -> Fields:
@@ -90,7 +90,7 @@ class Fields:
         return UsageError(f"{field}: {why}", argument=field)
 
 
-_HALF = re.compile("[\ud800-\udfff]")
+_LONE_SURROGATE = re.compile("[\ud800-\udfff]")
 """JSON can have one half of a character that UTF-16 writes in two. No tokenizer reads that."""
 _SHOWN_CHARACTERS = 60
 

@@ -20,7 +20,7 @@ from dcnr.gateway.errors import TOO_LONG, described
 from dcnr.gateway.fields import Fields
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.ports import Model, Network, Prompt
-from dcnr.gateway.responses import Part, Question, answer, together
+from dcnr.gateway.responses import CompletionParams, TextChunk, complete, interleave
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.inference.detokenizer import begins_text
 from dcnr.inference.sampling_defaults import own_sampling
@@ -40,8 +40,8 @@ class Gateway:
 
 
 def gateway_of(request: Request) -> Gateway:
-    found: Gateway = request.app.state.gateway
-    return found
+    gateway: Gateway = request.app.state.gateway
+    return gateway
 
 
 async def read_request(request: Request) -> tuple[Fields, Model]:
@@ -55,18 +55,18 @@ def model_name(fields: Fields) -> str:
     return fields.text("model") or CURRENT
 
 
-# --- reading ------------------------------------------------------------------------------------------------
+# --- parsing ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class GenerationRequest:
     """A request for answers."""
 
     name: str
     """Of the model, as it was given."""
     model: Model
     prompts: Sequence[tuple[int, ...]]
-    questions: Sequence[Question]
+    completions: Sequence[CompletionParams]
     """As many for each prompt, in their order."""
     stream: bool
     include_usage: bool
@@ -75,7 +75,7 @@ class Wanted:
     """Also in each event before."""
 
 
-def read_wanted(
+def read_generation(
     fields: Fields,
     limits: Limits,
     model: Model,
@@ -85,22 +85,22 @@ def read_wanted(
     chat: Prompt | None = None,
     logprobs: int = -1,
     prompt_logprobs: bool = False,
-) -> Wanted:
+) -> GenerationRequest:
     """``max_tokens``: if the request does not say it; ``None`` = as many as there is room for. ``chat``: the only prompt, if it is that of a conversation.
 
     Raises :class:`UsageError`."""
-    count = fields.whole("n", 1, 1, limits.http_answers)
-    if fields.whole("best_of", count, 1, limits.http_answers) != count:
-        raise fields.refused("best_of", "this gateway returns all answers. Use n")
+    count = fields.integer("n", 1, 1, limits.http_answers)
+    if fields.integer("best_of", count, 1, limits.http_answers) != count:
+        raise fields.refused("best_of", "this gateway returns all completions. Use n")
     if count * len(prompts) > limits.http_answers:
         raise UsageError(
-            f"{len(prompts)} prompts with {count} answers each: one request has at most {limits.http_answers} answers"
+            f"{len(prompts)} prompts with {count} completions each: one request has at most {limits.http_answers} completions"
         )
     sampling, seed = _read_sampling(fields, model.generation)
     stops = (*_read_stop(fields, limits), *(chat.stop if chat else ()))
     stop_tokens = _read_stop_tokens(fields, limits, model)
-    questions = [
-        Question(
+    completions = [
+        CompletionParams(
             prompt=prompt,
             max_tokens=(length := _read_length(fields, limits, model, prompt, max_tokens)),
             sampling=sampling,
@@ -110,7 +110,7 @@ def read_wanted(
             logprobs=logprobs,
             prompt_logprobs=prompt_logprobs,
             begins=not chat.continued if chat else begins_text(model.tokenizer, prompt),
-            min_tokens=fields.whole("min_tokens", 0, 0, length),
+            min_tokens=fields.integer("min_tokens", 0, 0, length),
             include_stop=fields.flag("include_stop_str_in_output"),
             skip_special=fields.flag("skip_special_tokens", True),
             ignore_eos=fields.flag("ignore_eos"),
@@ -119,11 +119,11 @@ def read_wanted(
         for prompt in prompts
         for number in range(count)
     ]
-    return Wanted(
+    return GenerationRequest(
         name=model_name(fields),
         model=model,
         prompts=prompts,
-        questions=questions,
+        completions=completions,
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),
         continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
@@ -136,11 +136,11 @@ def _read_length(fields: Fields, limits: Limits, model: Model, prompt: Sequence[
     if fields.get(name) is None and default is None:
         length = max(1, min(limits.default_max_tokens, room))
     else:
-        length = fields.whole(name, default or 0, 0, limits.integer_most)
+        length = fields.integer(name, default or 0, 0, limits.integer_most)
     if length > room:
         raise UsageError(
             f"{TOO_LONG} {model.context} tokens. However, you requested {len(prompt) + length} tokens ({len(prompt)} in the prompt, "
-            f"{length} for the answer). Shorten the prompt or the answer",
+            f"{length} for the completion). Shorten the prompt or the completion",
             argument=name,
         )
     return length
@@ -153,13 +153,13 @@ def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampl
         top_p=fields.number("top_p", own.top_p, *RANGES["top_p"]),
         min_p=fields.number("min_p", own.min_p, *RANGES["min_p"]),
         # Some clients write -1 for all tokens.
-        top_k=max(0, fields.whole("top_k", own.top_k, -1, int(RANGES["top_k"].most))),
+        top_k=max(0, fields.integer("top_k", own.top_k, -1, int(RANGES["top_k"].most))),
         repetition_penalty=fields.number("repetition_penalty", own.repetition_penalty, *RANGES["repetition_penalty"]),
         # OpenAI's API has this range.
         presence_penalty=fields.number("presence_penalty", 0.0, -2.0, 2.0),
         frequency_penalty=fields.number("frequency_penalty", 0.0, -2.0, 2.0),
     )
-    seed = None if fields.get("seed") is None else fields.whole("seed", 0, -_SEED_MOST - 1, _SEED_MOST) & _SEED_MOST
+    seed = None if fields.get("seed") is None else fields.integer("seed", 0, -_SEED_MOST - 1, _SEED_MOST) & _SEED_MOST
     return sampling, seed
 
 
@@ -188,11 +188,11 @@ def _read_stop_tokens(fields: Fields, limits: Limits, model: Model) -> tuple[int
     return tuple(given)
 
 
-# --- answering ----------------------------------------------------------------------------------------------
+# --- responding ---------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Form:
+class ResponseFormat:
     """How an endpoint writes answers."""
 
     prefix: str
@@ -201,53 +201,53 @@ class Form:
     """The ``object`` of a complete answer."""
     chunk_kind: str
     """The same of a part in a stream."""
-    choice: Callable[[int, Part], dict[str, Any]]
+    choice: Callable[[int, TextChunk], dict[str, Any]]
     """A complete answer with its number."""
-    chunk: Callable[[int, Part, bool], dict[str, Any]]
+    chunk: Callable[[int, TextChunk, bool], dict[str, Any]]
     """A part of one, and whether it is the first."""
 
 
-async def respond(request: Request, wanted: Wanted, form: Form) -> Response:
+async def respond(request: Request, generation: GenerationRequest, response_format: ResponseFormat) -> Response:
     """Ask for all answers. Raises the errors of :meth:`Model.answer`."""
-    reply = _Reply(gateway_of(request), wanted, form)
-    return EventStream(reply.events()) if wanted.stream else JSONResponse(await reply.whole())
+    reply = _ResponseWriter(gateway_of(request), generation, response_format)
+    return EventStream(reply.events()) if generation.stream else JSONResponse(await reply.whole())
 
 
-class _Reply:
-    def __init__(self, gateway: Gateway, wanted: Wanted, form: Form) -> None:
+class _ResponseWriter:
+    def __init__(self, gateway: Gateway, generation: GenerationRequest, response_format: ResponseFormat) -> None:
         self._gateway = gateway
-        self._wanted = wanted
-        self._form = form
+        self._generation = generation
+        self._format = response_format
         self._began = time.monotonic()
         self._tokens = 0
         self._cached = 0
         self._fingerprint: str | None = None
-        self._strangers: frozenset[str] = frozenset()
+        self._untrusted: frozenset[str] = frozenset()
         self._head = {
-            "id": f"{form.prefix}-{secrets.token_hex(12)}",
+            "id": f"{response_format.prefix}-{secrets.token_hex(12)}",
             "created": int(time.time()),
-            "model": wanted.name,
+            "model": generation.name,
         }
 
     async def whole(self) -> dict[str, Any]:
-        answers = [Part()] * len(self._wanted.questions)
-        async with aclosing(self._parts()) as parts:
-            async for number, part in parts:
-                answers[number] = answers[number].then(part)
-        choices = [self._form.choice(number, part) for number, part in enumerate(answers)]
-        return self._object(self._form.kind, choices) | {"usage": self._usage()}
+        merged = [TextChunk()] * len(self._generation.completions)
+        async with aclosing(self._chunks()) as chunks:
+            async for number, part in chunks:
+                merged[number] = merged[number].merged(part)
+        choices = [self._format.choice(number, part) for number, part in enumerate(merged)]
+        return self._object(self._format.kind, choices) | {"usage": self._usage()}
 
     async def events(self) -> AsyncGenerator[bytes]:
         """Server-sent events. The first one comes with the first token or after a silence, so an error before that has its own status."""
         sent, begun = False, set[int]()
         try:
-            async with aclosing(self._parts()) as parts:
-                async for number, part in parts:
+            async with aclosing(self._chunks()) as chunks:
+                async for number, part in chunks:
                     if part.visible:
-                        choice = self._form.chunk(number, part, number not in begun)
+                        choice = self._format.chunk(number, part, number not in begun)
                         begun.add(number)
                         sent = True
-                        yield self._event([choice], self._usage() if self._wanted.continuous_usage else None)
+                        yield self._event([choice], self._usage() if self._generation.continuous_usage else None)
                     elif not part.tokens:
                         sent = True
                         yield b": waiting\n\n"
@@ -256,17 +256,17 @@ class _Reply:
                 raise
             yield _event(described(error)[1])
         else:
-            if self._wanted.include_usage:
+            if self._generation.include_usage:
                 yield self._event([], self._usage())
         yield b"data: [DONE]\n\n"
 
-    async def _parts(self) -> AsyncGenerator[tuple[int, Part]]:
+    async def _chunks(self) -> AsyncGenerator[tuple[int, TextChunk]]:
         """Those of all answers, counted."""
-        metrics, wanted = self._gateway.metrics, self._wanted
-        metrics.prompt_tokens.inc(sum(map(len, wanted.prompts)))
-        answers = [answer(wanted.model, question) for question in wanted.questions]
-        async with aclosing(together(answers, self._gateway.limits.http_silence_s)) as parts:
-            async for number, part in parts:
+        metrics, generation = self._gateway.metrics, self._generation
+        metrics.prompt_tokens.inc(sum(map(len, generation.prompts)))
+        streams = [complete(generation.model, params) for params in generation.completions]
+        async with aclosing(interleave(streams, self._gateway.limits.http_silence_s)) as chunks:
+            async for number, part in chunks:
                 if part.tokens and not self._tokens:
                     metrics.first_token_s.observe(time.monotonic() - self._began)
                 self._tokens += part.tokens
@@ -274,19 +274,19 @@ class _Reply:
                 self._cached += part.cached
                 metrics.cached_tokens.inc(part.cached)
                 self._fingerprint = part.fingerprint or self._fingerprint
-                self._strangers |= part.strangers
+                self._untrusted |= part.untrusted
                 yield number, part
 
     def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
-        found = {**self._head, "object": kind, "system_fingerprint": self._fingerprint, "choices": choices}
-        return found | ({"uncertified": sorted(self._strangers)} if self._strangers else {})
+        body = {**self._head, "object": kind, "system_fingerprint": self._fingerprint, "choices": choices}
+        return body | ({"uncertified": sorted(self._untrusted)} if self._untrusted else {})
 
     def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None = None) -> bytes:
-        asked = {"usage": usage} if self._wanted.include_usage else {}
-        return _event(self._object(self._form.chunk_kind, choices) | asked)
+        asked = {"usage": usage} if self._generation.include_usage else {}
+        return _event(self._object(self._format.chunk_kind, choices) | asked)
 
     def _usage(self) -> dict[str, Any]:
-        prompt = sum(map(len, self._wanted.prompts))
+        prompt = sum(map(len, self._generation.prompts))
         return {
             "prompt_tokens": prompt,
             "completion_tokens": self._tokens,

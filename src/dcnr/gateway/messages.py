@@ -81,10 +81,10 @@ def _read_content(fields: Fields) -> str:
     parts: Any = fields.get("content")
     if not isinstance(parts, list):
         return fields.text("content")
-    found = []
+    texts = []
     for number, one in enumerate(parts):
         part = Fields(one, f"content[{number}].")
         if (kind := part.text("type", "text")) != "text":
             raise part.refused("type", f"this gateway only reads text, found {kind!r}")
-        found.append(part.text("text"))
-    return "\n".join(found)
+        texts.append(part.text("text"))
+    return "\n".join(texts)

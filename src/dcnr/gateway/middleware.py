@@ -55,9 +55,9 @@ class Access:
         return None if origin is None or self.allows_origin(origin) else _origin_refusal(origin)
 
     def _has_key(self, authorization: str) -> bool:
-        scheme, _, given = authorization.partition(" ")
+        scheme, _, content = authorization.partition(" ")
         # Hashes have the same length, and every key is compared, so the time of the answer tells nothing.
-        digest = hashlib.sha256(given.strip().encode()).digest()
+        digest = hashlib.sha256(content.strip().encode()).digest()
         equal = [hmac.compare_digest(digest, hashlib.sha256(key.encode()).digest()) for key in self.keys]
         return scheme.lower() == "bearer" and any(equal)
 
@@ -78,7 +78,7 @@ def _origin_refusal(origin: str) -> Response:
 
 
 class CrossOrigin(CORSMiddleware):
-    """CORS for the origins that :class:`Access` allows. Preflight requests have no API key, so this comes before :class:`Entrance`."""
+    """CORS for the origins that :class:`Access` allows. Preflight requests have no API key, so this comes before :class:`RequestGuard`."""
 
     def __init__(self, app: ASGIApp, *, access: Access) -> None:
         super().__init__(
@@ -100,7 +100,7 @@ class CrossOrigin(CORSMiddleware):
         )
 
 
-class Entrance:
+class RequestGuard:
     """Reads the body of a request, and gives it to the application."""
 
     def __init__(
@@ -119,24 +119,24 @@ class Entrance:
         if scope["type"] != "http" or scope["path"] == HEALTH:
             await self._app(scope, receive, send)
             return
-        response = _Sending(send, self._limits.client_patience_s)
+        response = _TrackedSend(send, self._limits.client_patience_s)
         headers = Headers(scope=scope)
         refused = self._access.refusal(headers, public=scope["path"] in self._public)
         keyed = refused is None and (not self._access.keys or "authorization" in headers)
         self._open[keyed] += 1
         self._metrics.open.inc()
         try:
-            refused = refused or self._too_much(headers, keyed)
+            refused = refused or self._over_limit(headers, keyed)
             if refused is None:
                 scope["state"] = {"keyed": keyed}
                 # Otherwise visitors could fill all places with bodies that never arrive.
-                given = await self._read(receive) if keyed else b""
-                if given is None:
+                content = await self._read(receive) if keyed else b""
+                if content is None:
                     return
-                if isinstance(given, bytes):
-                    await self._answer(scope, given, receive, response)
+                if isinstance(content, bytes):
+                    await self._run_app(scope, content, receive, response)
                     return
-                refused = given
+                refused = content
             await refused(scope, receive, response)
         finally:
             self._open[keyed] -= 1
@@ -145,7 +145,7 @@ class Entrance:
                 path=self._metrics.known(scope["path"]), status=response.status or "gone"
             ).inc()
 
-    def _too_much(self, headers: Headers, keyed: bool) -> Response | None:
+    def _over_limit(self, headers: Headers, keyed: bool) -> Response | None:
         most = self._limits.http_requests if keyed else self._limits.http_visitor_requests
         if self._open[keyed] > most:
             return refusal(NoCapacity(f"{most} requests are open already: try again later"))
@@ -174,17 +174,17 @@ class Entrance:
             why = f"the body did not arrive within {self._limits.request_timeout_s:g} s"
             return JSONResponse(body(why, "invalid_request_error"), 408)
 
-    async def _answer(self, scope: Scope, given: bytes, receive: Receive, response: _Sending) -> None:
+    async def _run_app(self, scope: Scope, content: bytes, receive: Receive, response: _TrackedSend) -> None:
         """Let the application answer for as long as the client is there."""
-        bodies = [given]
+        bodies = [content]
 
-        async def again() -> Message:
+        async def replay_body() -> Message:
             if not bodies:
                 await asyncio.Event().wait()
             return {"type": "http.request", "body": bodies.pop()}
 
-        work = asyncio.ensure_future(self._app(scope, again, response))
-        gone = asyncio.create_task(_gone(receive))
+        work = asyncio.ensure_future(self._app(scope, replay_body, response))
+        gone = asyncio.create_task(_disconnect(receive))
         try:
             await asyncio.wait({work, gone}, return_when=asyncio.FIRST_COMPLETED)
             if response.complete:  # The server reports this as an end, too.
@@ -198,7 +198,7 @@ class Entrance:
                 work.result()
 
 
-async def _gone(receive: Receive) -> None:
+async def _disconnect(receive: Receive) -> None:
     """Wait until the client has gone."""
     while (await receive())["type"] != "http.disconnect":
         pass
@@ -208,7 +208,7 @@ class _Stalled(Exception):
     """The client is there, but reads nothing."""
 
 
-class _Sending:
+class _TrackedSend:
     """Passes a response on, and remembers how far it is. Each part has ``patience_s``."""
 
     def __init__(self, send: Send, patience_s: float) -> None:

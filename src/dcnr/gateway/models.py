@@ -13,21 +13,21 @@ from dcnr.gateway.ports import Listed
 
 
 async def _list(request: Request) -> Response:
-    found = await gateway_of(request).network.models()
-    return JSONResponse({"object": "list", "data": [_entry(one) for one in found]})
+    models = await gateway_of(request).network.models()
+    return JSONResponse({"object": "list", "data": [_entry(model) for model in models]})
 
 
-async def _one(request: Request) -> Response:
+async def _retrieve(request: Request) -> Response:
     name = request.path_params["name"]
     network = gateway_of(request).network
-    known = {one.name: one for one in await network.models()}
+    known = {model.name: model for model in await network.models()}
     if name not in known:
         await network.model(name)  # It may be the beginning of an id.
     return JSONResponse(_entry(known.get(name, Listed(name=name, created_unix_s=0.0))))
 
 
-def _entry(one: Listed) -> dict[str, Any]:
-    return {"id": one.name, "object": "model", "created": int(one.created_unix_s), "owned_by": "dcnr"}
+def _entry(model: Listed) -> dict[str, Any]:
+    return {"id": model.name, "object": "model", "created": int(model.created_unix_s), "owned_by": "dcnr"}
 
 
-ROUTES = (Route("/v1/models", _list), Route("/v1/models/{name:path}", _one))
+ROUTES = (Route("/v1/models", _list), Route("/v1/models/{name:path}", _retrieve))

@@ -24,9 +24,9 @@ class Metrics:
         self.open = Gauge("dcnr_http_requests_open", "Requests that are being answered.", registry=self.registry)
         self.prompt_tokens = Counter("dcnr_prompt_tokens", "Tokens of prompts.", registry=self.registry)
         self.cached_tokens = Counter(
-            "dcnr_prompt_tokens_cached", "Those that were computed for an earlier prompt.", registry=self.registry
+            "dcnr_prompt_tokens_cached", "Prompt tokens found in the prefix cache.", registry=self.registry
         )
-        self.answer_tokens = Counter("dcnr_answer_tokens", "Tokens of answers.", registry=self.registry)
+        self.answer_tokens = Counter("dcnr_answer_tokens", "Tokens of completions.", registry=self.registry)
         self.first_token_s = Histogram(
             "dcnr_first_token_seconds",
             "Time from a request to its first token.",

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from dcnr.inference import detokenizer
-from dcnr.protocol.inference import Sampling, TokenLogprobs
+from dcnr.inference.outputs import TokenChunk
+from dcnr.protocol.inference import Sampling
 
 
 class Tokenizer(detokenizer.Tokenizer, Protocol):
@@ -16,35 +17,6 @@ class Tokenizer(detokenizer.Tokenizer, Protocol):
 
     def raw(self, ids: Iterable[int], begins: bool = True) -> bytes:
         """Raises :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
-        ...
-
-
-class Piece(Protocol):
-    """The next part of an answer, as in :class:`~dcnr.protocol.inference.Answered`. An empty one is a sign of life."""
-
-    @property
-    def tokens(self) -> tuple[int, ...]: ...
-
-    @property
-    def logprobs(self) -> tuple[TokenLogprobs, ...]: ...
-
-    @property
-    def prompt_logprobs(self) -> tuple[TokenLogprobs, ...]: ...
-
-    @property
-    def finish(self) -> str: ...
-
-    @property
-    def cached(self) -> int: ...
-
-    @property
-    def fingerprint(self) -> str:
-        """Changes with the weights, and with the arithmetic of the PNode that answers."""
-        ...
-
-    @property
-    def stranger(self) -> str:
-        """The PNode that answers, if no operator of its community certifies it."""
         ...
 
 
@@ -110,7 +82,7 @@ class Model(Protocol):
         logprobs: int,
         prompt_logprobs: bool,
         min_tokens: int,
-    ) -> AsyncGenerator[Piece]:
+    ) -> AsyncGenerator[TokenChunk]:
         """Continue a text. To close the generator ends the work.
 
         Raises :class:`~dcnr.errors.UsageError`, :class:`~dcnr.errors.NoCapacity` if too many others wait, and
@@ -127,7 +99,7 @@ class Listed:
     created_unix_s: float
 
 
-class Live(Protocol):
+class LiveState(Protocol):
     """What a page shows. It has the members of JSON, except for null."""
 
     def states(self, *, keyed: bool) -> AsyncGenerator[Mapping[str, Any]]:
@@ -135,7 +107,7 @@ class Live(Protocol):
         ...
 
 
-class Watched(Live, Protocol):
+class NetworkState(LiveState, Protocol):
     """The same for a network. All may raise :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
 
     async def model(self, session: str) -> Mapping[str, Any]:

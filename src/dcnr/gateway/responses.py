@@ -13,7 +13,7 @@ from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Question:
+class CompletionParams:
     prompt: tuple[int, ...]
     max_tokens: int
     sampling: Sampling
@@ -35,7 +35,7 @@ class Question:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scored:
+class ScoredToken:
     """A token of an answer."""
 
     start: int
@@ -44,11 +44,11 @@ class Scored:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class TextChunk:
     """The next part of an answer. An empty one is a sign of life."""
 
     text: str = ""
-    scored: tuple[Scored, ...] = ()
+    scored: tuple[ScoredToken, ...] = ()
     """Its tokens, if their logprobs were asked for."""
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
     finish: str = ""
@@ -57,16 +57,16 @@ class Part:
     """Number of new ones, also of those whose text is held back."""
     cached: int = 0
     fingerprint: str = ""
-    strangers: frozenset[str] = frozenset()
+    untrusted: frozenset[str] = frozenset()
     """PNodes that have written it, and that no operator of their community certifies."""
 
     @property
     def visible(self) -> bool:
         return bool(self.text or self.scored or self.prompt_logprobs or self.finish)
 
-    def then(self, other: Part) -> Part:
+    def merged(self, other: TextChunk) -> TextChunk:
         """Both as one."""
-        return Part(
+        return TextChunk(
             text=self.text + other.text,
             scored=self.scored + other.scored,
             prompt_logprobs=self.prompt_logprobs + other.prompt_logprobs,
@@ -74,85 +74,87 @@ class Part:
             tokens=self.tokens + other.tokens,
             cached=self.cached + other.cached,
             fingerprint=other.fingerprint or self.fingerprint,
-            strangers=self.strangers | other.strangers,
+            untrusted=self.untrusted | other.untrusted,
         )
 
 
-async def answer(model: Model, question: Question) -> AsyncGenerator[Part]:
+async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Ask for one completion, and decode it while it arrives."""
-    if question.max_tokens == 0 and not question.prompt_logprobs:
-        yield Part(finish=LENGTH)
+    if params.max_tokens == 0 and not params.prompt_logprobs:
+        yield TextChunk(finish=LENGTH)
         return
-    stop_tokens = tuple(dict.fromkeys((*(() if question.ignore_eos else model.ends), *question.stop_tokens)))
+    stop_tokens = tuple(dict.fromkeys((*(() if params.ignore_eos else model.ends), *params.stop_tokens)))
     text = Detokenizer(
         model.tokenizer,
         stop_tokens,
-        begins=question.begins,
-        stop=question.stop,
-        min_tokens=question.min_tokens,
-        include_stop=question.include_stop,
-        skip_special=question.skip_special,
+        begins=params.begins,
+        stop=params.stop,
+        min_tokens=params.min_tokens,
+        include_stop=params.include_stop,
+        skip_special=params.skip_special,
     )
-    pieces = model.answer(
-        question.prompt,
-        max_tokens=question.max_tokens,
-        sampling=question.sampling,
-        seed=question.seed,
+    chunks = model.answer(
+        params.prompt,
+        max_tokens=params.max_tokens,
+        sampling=params.sampling,
+        seed=params.seed,
         stop=stop_tokens,
-        logprobs=question.logprobs,
-        prompt_logprobs=question.prompt_logprobs,
-        min_tokens=question.min_tokens,
+        logprobs=params.logprobs,
+        prompt_logprobs=params.prompt_logprobs,
+        min_tokens=params.min_tokens,
     )
-    held: list[Scored] = []  # Logprobs are sent with the text of their tokens.
+    held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
     sent = 0
-    async with aclosing(pieces):
-        async for piece in pieces:
+    async with aclosing(chunks):
+        async for chunk in chunks:
             certain, count = "", 0
-            for count, token in enumerate(piece.tokens, 1):
-                if piece.logprobs:
-                    held.append(Scored(start=text.decoded, logprobs=piece.logprobs[count - 1]))
+            for count, token in enumerate(chunk.tokens, 1):
+                if chunk.logprobs:
+                    held.append(ScoredToken(start=text.decoded, logprobs=chunk.logprobs[count - 1]))
                 certain += text.push(token)
                 if text.stopped:
                     break
-            if piece.finish:
+            if chunk.finish:
                 certain += text.finish()
             sent += len(certain)
-            scored = tuple(one for one in held if one.start < sent or (piece.finish and not text.stopped))
+            scored = tuple(each for each in held if each.start < sent or (chunk.finish and not text.stopped))
             del held[: len(scored)]
-            yield Part(
+            yield TextChunk(
                 text=certain,
                 scored=scored,
-                prompt_logprobs=piece.prompt_logprobs,
-                finish=STOP if text.stopped else piece.finish,
+                prompt_logprobs=chunk.prompt_logprobs,
+                finish=STOP if text.stopped else chunk.finish,
                 tokens=count,
-                cached=piece.cached,
-                fingerprint=piece.fingerprint,
-                strangers=frozenset({piece.stranger} - {""}),
+                cached=chunk.cached,
+                fingerprint=chunk.fingerprint,
+                untrusted=frozenset({chunk.stranger} - {""}),
             )
             if text.stopped:
                 return
 
 
-async def together(answers: Sequence[AsyncGenerator[Part]], silence_s: float) -> AsyncGenerator[tuple[int, Part]]:
+async def interleave(
+    streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float
+) -> AsyncGenerator[tuple[int, TextChunk]]:
     """The parts of all answers with their numbers, as they come. After a silence of ``silence_s``, an empty one.
 
     If one answer fails, the others end, too.
     """
-    following = {asyncio.ensure_future(anext(one, None)): number for number, one in enumerate(answers)}
+    pending = {asyncio.ensure_future(anext(each, None)): number for number, each in enumerate(streams)}
     try:
-        while following:
-            done, _ = await asyncio.wait(following, timeout=silence_s, return_when=asyncio.FIRST_COMPLETED)
+        while pending:
+            done, _ = await asyncio.wait(pending, timeout=silence_s, return_when=asyncio.FIRST_COMPLETED)
             if not done:
-                yield 0, Part()
-            for future in sorted(done, key=following.__getitem__):
+                yield 0, TextChunk()
+            for future in sorted(done, key=pending.__getitem__):
                 part = future.result()
-                number = following.pop(future)
+                number = pending.pop(future)
                 if part is not None:
-                    following[asyncio.ensure_future(anext(answers[number], None))] = number
+                    pending[asyncio.ensure_future(anext(streams[number], None))] = number
                     yield number, part
     finally:
-        for future in following:
+        for future in pending:
             future.cancel()
-        await asyncio.gather(*following, return_exceptions=True)
-        for one in answers:
-            await one.aclose()
+        await asyncio.gather(*pending, return_exceptions=True)
+        for each in streams:
+            await each.aclose()

@@ -24,7 +24,7 @@ _LEAST_LOGPROB = -9999.0
 """That of impossible tokens."""
 
 
-def shown(tokenizer: Tokenizer, token: int) -> str:
+def token_text(tokenizer: Tokenizer, token: int) -> str:
     """A token as text. One with a part of a character has OpenAI's form ``bytes:\\xe2\\x82``, so different tokens look different."""
     data = tokenizer.raw((token,), begins=False)
     try:
@@ -38,14 +38,10 @@ def finite(logprob: float) -> float:
     return logprob if logprob > _LEAST_LOGPROB else _LEAST_LOGPROB
 
 
-async def encoded(model: Model, text: str, *, begins: bool) -> tuple[int, ...]:
-    return await model.tokenizer.tokenize(text, begins=begins)
-
-
 def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: Model) -> tuple[int, ...]:
     """Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
     if not all(type(token) is int for token in given):
-        raise fields.wrong(name, "tokens as whole numbers")
+        raise fields.wrong(name, "tokens as integers")
     model.tokenizer.raw(given)
     return tuple(given)
 
@@ -55,10 +51,10 @@ async def _tokenize(request: Request) -> Response:
     if fields.get("messages") is not None:
         tokens = (await read_conversation(fields, model, any_length=True)).tokens
     else:
-        tokens = await encoded(model, fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
+        tokens = await model.tokenizer.tokenize(fields.text("prompt"), begins=fields.flag("add_special_tokens", True))
     names = None
     if fields.flag("return_token_strs"):
-        names = await asyncio.to_thread(lambda: [shown(model.tokenizer, token) for token in tokens])
+        names = await asyncio.to_thread(lambda: [token_text(model.tokenizer, token) for token in tokens])
     return JSONResponse({"count": len(tokens), "max_model_len": model.context, "tokens": tokens, "token_strs": names})
 
 

@@ -13,12 +13,12 @@ from starlette.routing import Route
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, UsageError
 from dcnr.gateway import dashboard
-from dcnr.gateway.application import behind_entrance
+from dcnr.gateway.application import guarded_app
 from dcnr.gateway.middleware import Access
-from dcnr.gateway.ports import Live
+from dcnr.gateway.ports import LiveState
 
 
-class Machine(Live, Protocol):
+class Machine(LiveState, Protocol):
     """Both may raise :class:`~dcnr.errors.DCNRError`."""
 
     async def pause(self, on: bool) -> None: ...
@@ -32,10 +32,10 @@ def application(machine: Machine) -> Starlette:
         if request.headers.get("content-type", "").partition(";")[0] != "application/json":
             raise Refused("expected Content-Type: application/json")
         try:
-            wanted = json.loads(await request.body())
+            settings = json.loads(await request.body())
         except (ValueError, RecursionError):
-            wanted = None
-        match wanted:
+            settings = None
+        match settings:
             case {"paused": bool(on)}:
                 await machine.pause(on)
             case {"memory_bytes": int(memory_bytes), "threads": int(threads)}:
@@ -45,4 +45,4 @@ def application(machine: Machine) -> Starlette:
         return JSONResponse({})
 
     routes = [*dashboard.routes(machine, "volunteer.html", LIMITS), Route("/api/v1/settings", change, methods=["POST"])]
-    return behind_entrance(routes, Access(hosts=frozenset()), LIMITS)[0]
+    return guarded_app(routes, Access(hosts=frozenset()), LIMITS)[0]

@@ -1,7 +1,7 @@
-"""Attention of new positions to the cached ones.
+"""Attention of new tokens to the KV cache.
 
-The rows of a step are cut into *pieces*: positions of one slot within one block. Each piece is one product with the block's keys and
-all earlier ones, whatever else is computed, so a position's result does not depend on the piece.
+A step's rows are split into *spans*: positions of one slot within one block. Each span is one matrix multiplication with the keys of its
+whole block and all earlier ones, so a position's result does not depend on how the step was split.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _MASKED: Final = float("-inf")
 
 
 class Span(NamedTuple):
-    """``size`` rows of a step from ``row`` on: positions of ``slot`` from ``position`` on."""
+    """Consecutive tokens of one slot within one block: ``size`` rows of the step from ``row`` on, at positions from ``position`` on."""
 
     slot: int
     row: int
@@ -29,13 +29,13 @@ class Span(NamedTuple):
 
 
 def _split(span: Span, most: int) -> list[Span]:
-    """Pieces of at most ``most`` rows."""
+    """Splits a span into spans of at most ``most`` rows."""
     slot, row, position, size = span
     return [Span(slot, row + i, position + i, min(most, size - i)) for i in range(0, size, most)]
 
 
 class RotaryEmbedding:
-    """Rotary positions, as complex numbers [positions, size / 2]."""
+    """Rotary position embedding (RoPE), as a table of complex numbers [positions, head size / 2]."""
 
     def __init__(self, table: Tensor) -> None:
         self._table = table
@@ -46,14 +46,10 @@ class RotaryEmbedding:
 
 
 class AttentionWorkspace:
-    """What attentions with the same heads and window share in a step: memory for queries and results, masks, views of the caches.
-
-    All layers use the same memory, one after another.
-    """
+    """Buffers, masks and views of the KV cache for one step. Layers with the same heads and window use them one after another."""
 
     def __init__(self, kind: int, heads: int, kv_heads: int, size: int, window: int | None, row_by_row: bool) -> None:
-        """``kind``: position among the kinds of the caches. ``kv_heads``: number of heads of keys and values. ``row_by_row``: each position by
-        itself."""
+        """``kind``: index into the kinds of the KV cache. ``row_by_row``: compute each token by itself."""
         self.kind, self.heads, self.kv_heads, self.size, self.window = kind, heads, kv_heads, size, window
         self._group = heads // kv_heads
         # The threads would divide a single head by its number of rows.
@@ -63,7 +59,7 @@ class AttentionWorkspace:
         self._template = torch.empty(0, 0)
 
     def prepare(self, rows: int, spans: Sequence[Span], kv_cache: KVCache) -> None:
-        """For the next step, of ``rows`` rows with padding."""
+        """Sets up the views and masks for the next step, which has ``rows`` rows including padding."""
         spans = [part for span in spans for part in _split(span, self._max_span)]
         layout = (rows, tuple((span.row, span.size) for span in spans))
         if layout != self._layout:
@@ -83,14 +79,14 @@ class AttentionWorkspace:
             values_read.append(values[:, :, seen].unbind(0))
             self.masks.append(self._mask(block - start, first - block, span.size, queries.shape[1]))
         self.kv_targets = list(zip(*into, strict=True))
-        """Per layer, where the caches take keys and values."""
+        """Per layer, the views of the KV cache into which the new keys and values are written."""
         self.keys, self.values = list(zip(*keys_read, strict=True)), list(zip(*values_read, strict=True))
-        """Per layer and piece."""
+        """The cached keys and values that each span attends to, per layer."""
 
     def _arrange(self, rows: int, spans: Sequence[tuple[int, int]]) -> None:
         heads, kv_heads, group, size = self.heads, self.kv_heads, self._group, self.size
         self.qkv = torch.zeros(rows, heads + 2 * kv_heads, size)
-        """Queries, keys and values."""
+        """The projected queries, keys and values of all rows."""
         self.flat = self.qkv.view(rows, -1)
         self.qk_complex: tuple[Tensor, ...] = ()
         if size % 2 == 0:
@@ -99,7 +95,7 @@ class AttentionWorkspace:
             ]
             self.qk_complex = torch.split(pairs, max(1, SINGLE_THREAD_ELEMENTS // pairs[0].numel()))
         self.output = torch.zeros(rows, heads * size)
-        """What the heads found."""
+        """The concatenated outputs of the heads, before the output projection."""
         self.new_kv: list[Tensor] = []
         self.new_queries: list[Tensor] = []
         self.query_targets: list[Tensor] = []
@@ -124,7 +120,7 @@ class AttentionWorkspace:
             self.result_targets.append(self.output[row : row + count].view(count, kv_heads, group, size))
 
     def _mask(self, before: int, first: int, count: int, padded: int) -> Tensor:
-        """0 for the keys that a query sees, for queries from ``first`` in their block on, and ``before`` keys before the block."""
+        """The additive mask for ``count`` queries from offset ``first`` of their block on, with ``before`` keys before that block."""
         if before + BLOCK > self._template.shape[1]:
             self._template = _template(2 * before + BLOCK, self.window)
         columns = slice(self._template.shape[1] - BLOCK - before, None)
@@ -139,7 +135,7 @@ class AttentionWorkspace:
 
 
 def _template(columns: int, window: int | None) -> Tensor:
-    """Masks of a block's queries for the block, in the last columns, and the keys before. Rows after the block are for padding."""
+    """The causal mask of one block's queries; the block's own keys are the last columns. Rows after the block are for padding."""
     query = torch.arange(BLOCK + QUERY_ROWS).unsqueeze(1)
     key = torch.arange(columns) - (columns - BLOCK)
     masked = key > query
@@ -149,7 +145,7 @@ def _template(columns: int, window: int | None) -> Tensor:
 
 
 class Attention:
-    """One node. ``layer``: its position among the attentions of its kind."""
+    """One attention layer. ``layer``: its index among the layers of its kind in the KV cache."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Computes a model, or a part of it, position by position, with cached keys and values."""
+"""KV-cached decoding: computes a model, or one pipeline stage of it, for a flat batch of tokens."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from dcnr.model.kv_cache_support import ATTENTION, why_no_kv_cache
 from dcnr.model.network import Network
 
 Row = tuple[int, int, int]
-"""Slot, position and token."""
+"""One token of a batch: KV cache slot, position in the sequence, token id."""
 Value = tuple[VNodeId, int]
-"""An output slot of a VNode."""
+"""An activation, identified by its VNode and output slot."""
 
 
 class Decoder:
-    """A step computes *rows*: a token at a position of the text in a slot. Answers that are continued, prompts, and caches that are computed
-    again are all rows, and a row's bits depend on the text before it alone, not on the other rows or earlier steps.
+    """A model compiled for inference, with its KV cache. Prefill, decode and recomputation after a failover are all the same :meth:`step`.
 
-    Not for several threads at once. Call :func:`dcnr.compute.environment.prepare` before.
+    It is batch-invariant: a token's bits depend only on the tokens before it, not on the rest of the batch or on earlier steps. It is not
+    thread-safe. Call :func:`dcnr.compute.environment.prepare` first.
     """
 
     def __init__(
@@ -38,18 +38,16 @@ class Decoder:
         precision: str = "fp16",
         slots: int = 16,
     ) -> None:
-        """``network``: the form that is served (:data:`dcnr.model.rewrite.SERVING`), which :func:`~dcnr.model.kv_cache_support.why_no_kv_cache`
-        accepts. ``weights``: by ``<node id>.<name>``, under the keys of the file. Each is read once or twice and not kept, so a mapping
-        that reads from a file saves memory. ``vnodes``: those of this part; ``None`` = all. ``precision``: of the weights, ``fp16`` or
-        ``float32``; see :attr:`kernels` for what this machine can do.
-        """
+        """``network``: the serving form (:data:`dcnr.model.rewrite.SERVING`) of a model that supports a KV cache. ``weights``: by ``<node
+        id>.<name>``; each is read once or twice and not kept, so a mapping that reads from a file saves memory. ``vnodes``: those of this
+        pipeline stage; ``None`` = all. ``precision``: of the weights, ``fp16`` or ``float32``."""
         assert not why_no_kv_cache(network), "the caller has checked this"
         self.kernels = find_kernels(precision)
         result = network.results[0]
         needed = network.upstream([result.node_id])
         own = needed if vnodes is None else needed.intersection(vnodes)
         self.context = network.definition.inputs[0].shape[0]
-        """Longest text."""
+        """Maximum sequence length in tokens."""
         compiler = Compiler(network=network, weights=weights, kernels=self.kernels, context=self.context)
         edges = network.definition.edges
         aliases: dict[Value, Value] = {}
@@ -82,7 +80,7 @@ class Decoder:
                     if any(edges[edge].target in needed and edges[edge].target not in own for edge in readers):
                         leaving[vnode, slot] = None
         self.entering, self.leaving = tuple(entering), tuple(leaving)
-        """Output slots of VNodes whose tensors other parts give to this one, and get from it."""
+        """The activations that this pipeline stage gets from earlier stages, and gives to later ones."""
         results = self.leaving or ((result.node_id, result.slot_id),)
         self._allocate_registers(calls, last_attention, [aliases.get(value, value) for value in results])
         self._logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[1:]
@@ -127,22 +125,22 @@ class Decoder:
             tuple(assigned[:last_attention]),
             tuple(assigned[last_attention:]),
         )
-        """Calls up to the last attention, which needs all rows, and those after it."""
+        """The layers up to the last attention, which run for all rows, and the later ones, which only run for rows whose logits are needed."""
         self._results = tuple(register[value] for value in results)
 
     # --- slots -----------------------------------------------------------------------------------------------
 
     @property
     def position_bytes(self) -> int:
-        """Memory of a cached position. Caches grow in blocks of :data:`~dcnr.inference.kv_cache.BLOCK` positions."""
+        """Bytes of KV cache per token. Slots grow in blocks of :data:`~dcnr.inference.kv_cache.BLOCK` positions."""
         return self._kv_cache.position_bytes
 
     def length(self, slot: int) -> int:
-        """Number of positions that the slot holds."""
+        """Number of cached positions in a slot."""
         return self._kv_cache.lengths[slot]
 
     def copy(self, source: int, target: int, length: int) -> None:
-        """Begin ``target`` with the first ``length`` positions of another slot."""
+        """Replaces the KV cache of slot ``target`` with the first ``length`` positions of slot ``source``."""
         with torch.inference_mode():
             self._kv_cache.copy(source, target, length)
 
@@ -155,10 +153,10 @@ class Decoder:
     def step(
         self, rows: Sequence[Row], logits_rows: Sequence[int] | None = None, entering: Sequence[Tensor] = ()
     ) -> tuple[Tensor, ...]:
-        """Compute rows and cache them. Returns one tensor, the logits [wanted, vocabulary] of the rows with these indexes (``None`` = all).
+        """Computes rows and caches their keys and values. Returns the logits [n, vocabulary] of ``logits_rows`` (``None`` = all).
 
-        Rows of a slot follow each other, the first at most one position after what the slot holds; later positions are forgotten.
-        A part of a model takes ``entering`` [rows, ..], and returns tensors of all rows if others come after it (:attr:`leaving`).
+        A slot's rows must be consecutive and leave no gap after its cached positions; later cached positions are forgotten. A pipeline
+        stage takes ``entering`` [rows, ..], and unless it is the last one, it returns :attr:`leaving` for all rows instead.
         """
         count = len(rows)
         size = kernels.rows(count, self.kernels.padded)
@@ -191,7 +189,7 @@ class Decoder:
         return tuple(registers[index][:count] for index in self._results)
 
     def _spans(self, rows: Sequence[Row]) -> list[Span]:
-        """Cut the rows where the slot or the block changes, and make room for them."""
+        """Splits the rows wherever the slot or the block changes, and grows the KV cache for them."""
         spans: list[Span] = []
         lengths = self._kv_cache.lengths
         first = 0

@@ -12,12 +12,12 @@ class TextStream(Protocol):
     def push(self, token: int) -> str: ...
 
     def finish(self) -> str:
-        """U+FFFD for an incomplete last character."""
+        """Ends the stream. Returns U+FFFD if the last character is incomplete, else ''."""
         ...
 
 
 class Tokenizer(Protocol):
-    """What text generation needs of :class:`dcnr.data.text.Tokenizer`, which describes the members."""
+    """The part of :class:`dcnr.data.text.Tokenizer` that generation needs; that class describes the members."""
 
     vocab: int
     added: Mapping[int, str]
@@ -37,7 +37,7 @@ def begins_text(tokenizer: Tokenizer, prompt: Sequence[int]) -> bool:
     return all(token in tokenizer.special for token in prompt)
 
 
-class StopTexts:
+class StopStrings:
     """Finds the first stop string, and holds back what may be the beginning of one. ``include``: the string stays in the text."""
 
     def __init__(self, texts: Sequence[str], include: bool = False) -> None:
@@ -45,26 +45,26 @@ class StopTexts:
         self.held = ""
 
     def push(self, text: str, active: bool = True) -> tuple[str, bool]:
-        """Add the text of a token. Returns what is certain now, and whether it ends here, which it only does if ``active``."""
+        """Adds a token's text. Returns the text that is now certain, and whether a stop string ends it, which needs ``active``."""
         before, text = len(self.held), self.held + text
         starts = ((text.find(stop, max(0, before - len(stop) + 1)), len(stop)) for stop in self._texts)
-        found = [start + length * self._include for start, length in starts if start >= 0]
-        if found and active:
+        ends = [start + length * self._include for start, length in starts if start >= 0]
+        if ends and active:
             self.held = ""
-            return text[: min(found)], True
-        begun = max((_begun(stop, text) for stop in self._texts), default=0)
-        self.held = text[len(text) - begun :]
-        return text[: len(text) - begun], False
+            return text[: min(ends)], True
+        partial = max((_partial_match(stop, text) for stop in self._texts), default=0)
+        self.held = text[len(text) - partial :]
+        return text[: len(text) - partial], False
 
 
-def _begun(stop: str, text: str) -> int:
-    """Length of the longest beginning of ``stop`` with which ``text`` ends."""
+def _partial_match(stop: str, text: str) -> int:
+    """Length of the longest prefix of ``stop`` with which ``text`` ends."""
     longest = min(len(stop) - 1, len(text))
     return next((length for length in range(longest, 0, -1) if text.endswith(stop[:length])), 0)
 
 
 class Detokenizer:
-    """The text of one completion. It does not depend on how the tokens are grouped into messages."""
+    """Incremental detokenizer for one completion. Its text does not depend on how the tokens are grouped into chunks."""
 
     def __init__(
         self,
@@ -80,10 +80,10 @@ class Detokenizer:
         """``begins``: the completion begins a text, where SentencePiece tokenizers drop a space. ``stop``: stop strings, which count
         after ``min_tokens``. ``include_stop``: the stop string or token stays in the text."""
         self._skipped = {*(() if include_stop else stop_tokens), *(tokenizer.special if skip_special else ())}
-        self._stream, self._stops = tokenizer.stream(begins), StopTexts(stop, include_stop)
+        self._stream, self._stops = tokenizer.stream(begins), StopStrings(stop, include_stop)
         self._tokens_left = min_tokens
         self.decoded = 0
-        """Characters of all tokens so far, including those that are held back."""
+        """Number of characters decoded so far, including those that are held back."""
         self.stopped = False
         """Whether a stop string has ended the text."""
 

@@ -1,12 +1,12 @@
-"""Kernels whose results for a row do not depend on the other rows.
+"""Batch-invariant kernels: their result for a row does not depend on the other rows.
 
-An answer must not change with what else is in the batch, nor after its cache was computed again in other portions. Libraries
+A completion must not change with the rest of the batch, nor when its KV cache is recomputed in other prefill chunks. Libraries
 choose their code by the number of rows, and each code rounds differently. What is known about torch 2.13 on x86 CPUs:
 
-- fbgemm's product with fp16 weights has one result for all numbers of rows with AVX-512. With AVX2, whose tiles have 6 rows, a remainder
+- fbgemm's matmul with fp16 weights has one result for all numbers of rows with AVX-512. With AVX2, whose tiles have 6 rows, a remainder
   of 1 or 2 rows has another one.
-- oneDNN's product in float32 has one result from 2 rows on. That of MKL, which torch takes otherwise, depends on the number.
-- MKL's batched products, which attention uses, have one result for multiples of 6 rows up to 66. A product that is alone in its batch is
+- oneDNN's matmul in float32 has one result from 2 rows on. That of MKL, which torch takes otherwise, depends on the number.
+- MKL's batched matmuls, which attention uses, have one result for multiples of 6 rows up to 66. A matmul that is alone in its batch is
   divided otherwise by more than two threads.
 - Functions such as ``exp`` have other code for what is left over at the end of a tensor, or of a thread's share of it.
 """
@@ -24,31 +24,31 @@ Function = Callable[[Tensor], Tensor]
 
 QUERY_ROWS: Final = 6
 QUERY_ROWS_MOST: Final = 66
-"""Attention gets a multiple of the first number of query rows, and at most the second unless a single position has more."""
+"""Attention gets a multiple of ``QUERY_ROWS`` query rows, and at most this many unless a single position has more."""
 FP16_MAX: Final = 65504.0
 """The largest number in fp16."""
 _VECTOR: Final = 32
 """Elements that vector code takes at a time: two registers of AVX-512."""
 SINGLE_THREAD_ELEMENTS: Final = 16384
-"""A tensor of so many elements is computed by one thread."""
+"""Largest number of elements for which torch computes an elementwise function in one thread."""
 
 _TILE: Final = 1 << 19
-"""Weights that are converted from fp16 at a time: as float32, they stay in the CPU's cache."""
+"""Number of weights that are converted from fp16 at a time: as float32, they stay in the CPU's cache."""
 
 _half: Any = torch.ops.quantized
 _float: Any = torch.ops.mkldnn
 
 
 def rows(count: int, padded: bool) -> int:
-    """The number of rows with which a step must be computed. ``padded``: whether products need more for some ``count``."""
+    """The number of rows, with padding, for a step of ``count`` tokens. ``padded``: whether this machine's kernels need padding."""
     return count + (0, 2, 1, 0, 0, 0)[count % 6] if padded else count
 
 
 def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool, tiled: bool = False) -> Function:
-    """``x @ weight.T + bias`` for float32 rows [n, k], with weights in fp16 if ``half`` and none is too large for it.
+    """Returns a batch-invariant ``x @ weight.T + bias`` for float32 ``x`` [n, k], with fp16 weights if ``half`` and none overflows.
 
-    ``alone``: each row by itself, for machines on which no kernel keeps rows apart. ``tiled``: for machines without fbgemm, such as ARM;
-    fp16 weights are converted for the float32 kernel, tile by tile.
+    ``alone``: compute row by row, where no kernel is batch-invariant. ``tiled``: convert fp16 weights tile by tile for the float32 kernel,
+    on machines without fbgemm, such as ARM.
     """
     weight = weight.float().contiguous()
     bias = None if bias is None else bias.float()
@@ -79,7 +79,7 @@ def _by_batch(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
 
 
 def elementwise(function: Function) -> Function:
-    """``function`` of single elements, for tensors [n, ..], so that an element's result does not depend on its place."""
+    """Wraps an elementwise ``function`` of tensors [n, ..] so that an element's result does not depend on its index."""
 
     def whole(x: Tensor) -> Tensor:
         if x.numel() <= SINGLE_THREAD_ELEMENTS and x.shape[-1] % _VECTOR == 0:

@@ -1,4 +1,4 @@
-"""Keys and values of the answers in progress, by slot."""
+"""The KV cache: attention keys and values in float32, with one contiguous, growing buffer per slot (sequence)."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ import torch
 from torch import Tensor
 
 BLOCK: Final = 64
-"""Positions by which a cache grows. Attention reads whole blocks, so what it computes for a position depends on the position alone."""
+"""Number of positions by which a slot grows. Attention reads whole blocks, so its result for a position depends on that position alone."""
 _SHIFT: Final = 16
-"""Elements between the rows of keys in addition to their length. With a power of two, all rows would share few cache lines."""
+"""Padding after each row of keys, in elements. With a stride that is a power of two, all rows would share few CPU cache lines."""
 
 
 class KVCache:
-    """``kinds``: (number of attentions, heads of keys and values, size of a head), for all attentions that have the same sizes."""
+    """The KV cache of one decoder. ``kinds``: (layers, KV heads, head size) for each group of attention layers with equal sizes."""
 
     def __init__(self, kinds: Sequence[tuple[int, int, int]], slots: int) -> None:
         self._kinds = tuple(kinds)
         self.lengths = [0] * slots
-        """Positions that a slot holds."""
+        """Number of cached positions in each slot."""
         self.keys: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Per slot and kind [attentions, heads, size, positions]: transposed, because products read them faster so."""
+        """Keys per slot and kind, [layers, heads, size, positions]: transposed, because matrix multiplications read them faster so."""
         self.values: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Per slot and kind [attentions, heads, positions, size]."""
+        """Values per slot and kind, [layers, heads, positions, size]."""
 
     @property
     def position_bytes(self) -> int:
-        """Memory of a position."""
+        """Bytes of keys and values per cached token."""
         return sum(8 * count * heads * size for count, heads, size in self._kinds)
 
     def free(self, slot: int) -> None:
@@ -36,7 +36,7 @@ class KVCache:
         self.keys[slot], self.values[slot] = [], []
 
     def copy(self, source: int, target: int, length: int) -> None:
-        """Begin ``target`` anew with the first ``length`` positions of ``source``."""
+        """Replaces the content of slot ``target`` with the first ``length`` positions of slot ``source``."""
         assert source != target, "the beginning of a slot is already in it"
         assert length <= self.lengths[source], "only what is there can be copied"
         self.free(target)
@@ -45,13 +45,13 @@ class KVCache:
         self.lengths[target] = length
 
     def extend(self, slot: int, length: int) -> None:
-        """Make room for ``length`` positions. A long cache grows by an eighth, because what it holds is copied."""
+        """Grows a slot to at least ``length`` positions. A long one grows by an eighth, because growing copies its content."""
         capacity = self.values[slot][0].shape[2] if self.values[slot] else 0
         if length <= capacity:
             return
         new_capacity = -(-max(length, capacity + capacity // 8) // BLOCK) * BLOCK
         keys, values = self.keys[slot], self.values[slot]
-        # Zeros, because hidden positions are multiplied by 0, which does not remove infinities.
+        # Zeros, because masked positions are multiplied by 0, which does not remove infinities.
         self.keys[slot] = [torch.zeros(count, heads, size, new_capacity + _SHIFT) for count, heads, size in self._kinds]
         self.values[slot] = [torch.zeros(count, heads, new_capacity, size) for count, heads, size in self._kinds]
         self._fill(slot, keys, values, self.lengths[slot])

@@ -1,4 +1,4 @@
-"""Functions of rows [n, ..] that compute the nodes of a model, for one position in each row."""
+"""The inference implementations of the node types: functions of tensors [tokens, ..] with one token per row."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from dcnr.model.node_type import Call, integer, number, text
 from dcnr.model.types import CATALOGUE
 
 IDENTITY: Final = ("broadcast", "dropout")
-"""Types that only pass on their input when nothing is trained."""
+"""Node types that pass their input on unchanged in inference."""
 _QK_EPS: Final = 1e-6
 
 
 class Positions:
-    """Those of a step's rows."""
+    """The positions of the current step's tokens, which the decoder sets and learned position embeddings read."""
 
     rows: Tensor = torch.empty(0, dtype=torch.int64)
 
 
 @dataclass(slots=True, kw_only=True)
 class Compiler:
-    """Makes the functions, and collects what they share."""
+    """Builds the inference function of each VNode, and collects the state that these functions share."""
 
     network: Network
     weights: Mapping[str, Tensor]
@@ -42,7 +42,7 @@ class Compiler:
     context: int
     positions: Positions = field(default_factory=Positions)
     kinds: dict[tuple[int, int], int] = field(default_factory=dict)
-    """(Heads of keys and values, size of a head), with the number of attentions."""
+    """Number of attention layers by (KV heads, head size)."""
     workspaces: dict[tuple[int, int, int, int | None], AttentionWorkspace] = field(default_factory=dict)
     rotations: dict[tuple[Any, ...], RotaryEmbedding] = field(default_factory=dict)
 
@@ -60,7 +60,7 @@ class Compiler:
         return _by_kernel(self, info) if make is None else make(self, info)
 
     def weight(self, info: VNodeInfo, name: str) -> Tensor | None:
-        """A parameter of the node, its own or a tied one. Heads that are computed as one have theirs one below another."""
+        """Returns a node's own or tied parameter, or ``None``. The parameters of fused heads are concatenated by rows."""
         holder = info.node.id
         if info.tied_to is not None and name == CATALOGUE[info.node.type].tensor:
             holder = info.tied_to
@@ -178,10 +178,7 @@ def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
 
 
 def _paired(tensor: Tensor, size: int) -> Tensor:
-    """Rows of heads in another order: those that are rotated with each other become neighbours, as complex numbers need it.
-
-    The products of queries and keys stay the same.
-    """
+    """Reorders each head's rows so that RoPE's pairs are adjacent, as complex numbers need it. Query-key dot products stay the same."""
     return tensor.view(-1, 2, size // 2, *tensor.shape[1:]).transpose(1, 2).reshape(tensor.shape)
 
 
@@ -199,7 +196,7 @@ def _rotation(compiler: Compiler, info: VNodeInfo) -> RotaryEmbedding:
 
 
 def _by_kernel(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
-    """The arithmetic of the catalogue, for one row at a time, because its results may depend on the number of rows."""
+    """The fallback: the node type's training kernel, row by row, because its results may depend on the number of rows."""
     kind = CATALOGUE[info.node.type]
     names = {spec.name for spec in info.parameters} | ({kind.tensor} if info.tied_to is not None else set())
     weights = {name: compiler.required_weight(info, name).float() for name in names}

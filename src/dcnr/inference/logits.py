@@ -1,4 +1,4 @@
-"""What is asked of logits: the next tokens, and how probable tokens were."""
+"""Turns the logits of a batch into sampled tokens and logprobs."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ _SETTINGS = tuple(field.name for field in fields(Sampling))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TokenQuery:
-    """About the token at ``position``, which follows the row of some logits."""
+    """The work for one row of logits: sample the token at ``position``, or score a known one. The field names are JSON keys."""
 
     position: int
     known: int
-    """The token, if the text has it already; -1 = it is to be drawn."""
+    """The token's id if it is part of the prompt; -1 = it is to be sampled."""
     logprobs: int
-    """As in :class:`~dcnr.protocol.messages.Ask`."""
+    """Number of top logprobs to return beside the token's own; -1 = no logprobs."""
     sampling: Sampling
     prompt: Sequence[int] = ()
-    """The text before it, as far as penalties need it."""
+    """The prompt, and in ``answer`` the completion so far. Both are empty unless there are penalties."""
     answer: Sequence[int] = ()
     suppressed: Sequence[int] = ()
-    """Tokens that must not be drawn."""
+    """Tokens that must not be sampled (``min_tokens``)."""
 
 
 Sampled = tuple[int, TokenLogprobs | None]
-"""The token, with what was asked about it."""
+"""A sampled or known token, with its logprobs if they were requested."""
 
 
 def process_logits(logits: Tensor, queries: Sequence[TokenQuery], vocabulary: int) -> list[Sampled]:
-    """One for each row of ``logits``. Raises :class:`~dcnr.errors.ComputeError` if they are no numbers."""
+    """Answers one query per row of ``logits``. Raises :class:`~dcnr.errors.ComputeError` if they are not finite."""
     tokens = [query.known for query in queries]
     indexes = [index for index, token in enumerate(tokens) if token < 0]
     if indexes:

@@ -1,5 +1,4 @@
-"""An orchestrator's compute tasks: sample a token from logits, read a result. They use NumPy, because orchestrators do not
-load torch."""
+"""An orchestrator's compute tasks: sample a token, read an output. They use NumPy, because orchestrators do not load torch."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The processes of a PNode that answer questions to models, each with threads and kernels of its own.
+"""Starts and supervises a PNode's serving processes, one per model, and relays requests and responses to and from them.
 
-A token thus never waits for a training task: while there is such a process, training leaves the processor to it.
+Each has its own threads and kernels, so a token never waits for a training task. While one exists, training yields the processor.
 """
 
 from __future__ import annotations
@@ -33,43 +33,43 @@ logger = logging.getLogger(__name__)
 
 PROGRAM = "dcnr.roles.serving"
 _FETCHED = 0.5
-"""Progress of loading when the weights are there. To prepare them can take as long, and clients only wait while there is progress."""
+"""Loading progress at the end of the download. Preparing the weights can take as long, and clients only wait while there is progress."""
 _End = DCNRError | None
-"""Why an answer ends; ``None`` = it is complete."""
+"""The error that ends a response; ``None`` = it is complete."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Process:
+class _ServingProcess:
     model: ServeModel
-    told: Served
+    status: Served
     watchdog: Watchdog
     pending: tuple[str, ...] = ()
-    """What the watchdog waits for: the end of loading, or the echo of a keepalive."""
+    """The task that the watchdog waits for: the end of loading, or the echo of a keepalive."""
     tokens: tuple[str, ...] = ()
     read: str = ""
-    """Newest token for the weights; '' = that of the model."""
+    """Newest access token for downloading the weights; '' = use those in ``model``."""
     process: ChildProcess | None = None
-    writing: asyncio.WriteTransport | None = None
+    stdin: asyncio.WriteTransport | None = None
     context: int = 0
     vocabulary: int = 0
-    answers: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
+    responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
     stopping: bool = False
-    over: asyncio.Event = field(default_factory=asyncio.Event)
-    """It is to end now."""
+    must_end: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when the process is to be killed."""
 
     def finish_pending(self) -> None:
         self.watchdog.finished(*self.pending)
         self.pending = ()
 
     def send(self, kind: int, number: int, data: bytes = b"") -> None:
-        """Dropped if the process has ended."""
-        assert self.writing is not None
-        if not self.writing.is_closing():
-            self.writing.write(frames.pack(kind, number, data))
+        """Writes a frame to the process. It is dropped if the process has ended."""
+        assert self.stdin is not None
+        if not self.stdin.is_closing():
+            self.stdin.write(frames.pack(kind, number, data))
 
 
 class ServingProcesses:
-    """Implements :class:`~dcnr.runtime.ports.InferenceService`. Call it on the loop's thread."""
+    """A PNode's serving processes. Implements :class:`~dcnr.runtime.ports.InferenceService`; call it on the event loop's thread."""
 
     def __init__(
         self,
@@ -79,56 +79,61 @@ class ServingProcesses:
         yield_processor: Callable[[bool], None] = lambda on: None,
         sign: Callable[[str, bytes], Signed] | None = None,
     ) -> None:
-        """``start``: a process of :data:`PROGRAM`. ``yield_processor``: called when the first one starts, and when the last one has ended.
-        ``sign``: gets a purpose and a receipt; ``None`` = answers are not signed."""
+        """``start`` starts a process of :data:`PROGRAM`. ``yield_processor`` is called when the first one starts and the last one has
+        ended. ``sign`` signs a receipt for a purpose; ``None`` = responses are not signed."""
         self._home, self._limits, self._start = home, limits, start
         self._yield_processor = yield_processor
         self._sign = sign
-        self._running: dict[str, _Process] = {}
+        self._running: dict[str, _ServingProcess] = {}
         self._numbers = count(1)
         self._backoff = Backoff()
 
     # --- effects -----------------------------------------------------------------------------------------------
 
     def permit(self, serving: str, tokens: tuple[str, ...], read: str = "") -> None:
-        if (one := self._running.get(serving)) is not None:
-            one.tokens, one.read = tokens, read
+        if (child := self._running.get(serving)) is not None:
+            child.tokens, child.read = tokens, read
 
     def pass_stage_data(self, peer: PeerId, message: PartData) -> None:
-        """Dropped unless it comes from the part before. Then that one notices the silence."""
-        one = self._running.get(message.serving)
-        if one is None or one.told.state != "ready" or not 0 <= message.part < len(one.model.parts):
+        """Passes on data from the previous pipeline stage. Other data is dropped, which its sender notices by the silence."""
+        child = self._running.get(message.serving)
+        if child is None or child.status.state != "ready" or not 0 <= message.part < len(child.model.parts):
             return
-        if one.model.parts[message.part - 1].host.peer == peer:
-            one.send(frames.PART, message.part, message.data)
+        if child.model.parts[message.part - 1].host.peer == peer:
+            child.send(frames.PART, message.part, message.data)
 
     def stop(self, serving: str, patience_s: float) -> None:
-        one = self._running.get(serving)
-        if one is None:
+        child = self._running.get(serving)
+        if child is None:
             return
-        one.stopping = True
-        if not one.answers:
-            one.over.set()
-        asyncio.get_running_loop().call_later(patience_s, one.over.set)
+        child.stopping = True
+        if not child.responses:
+            child.must_end.set()
+        asyncio.get_running_loop().call_later(patience_s, child.must_end.set)
 
     def serve(
         self, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
     ) -> Coroutine[Any, Any, None]:
         model: ServeModel = effect.model
-        told = Served(serving=model.serving, state="loading")
-        one = _Process(model=model, told=told, watchdog=Watchdog(self._limits, self._backoff))
-        self._running[model.serving] = one
+        status = Served(serving=model.serving, state="loading")
+        child = _ServingProcess(model=model, status=status, watchdog=Watchdog(self._limits, self._backoff))
+        self._running[model.serving] = child
         if len(self._running) == 1:
             self._yield_processor(True)
-        return self._run(one, effect, transfer, links, post)
+        return self._run(child, effect, transfer, links, post)
 
     async def _run(
-        self, one: _Process, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
+        self,
+        child: _ServingProcess,
+        effect: Serve,
+        transfer: ObjectTransfer,
+        links: Links,
+        post: Callable[[Event], None],
     ) -> None:
-        model = one.model
-        working = asyncio.create_task(self._work(one, effect, transfer, links, post))
-        stopped = asyncio.create_task(one.over.wait())
-        hung = asyncio.create_task(self._wait_for_hang(one))
+        model = child.model
+        working = asyncio.create_task(self._communicate(child, effect, transfer, links, post))
+        stopped = asyncio.create_task(child.must_end.wait())
+        hung = asyncio.create_task(self._wait_for_hang(child))
         tasks = working, stopped, hung
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -139,45 +144,50 @@ class ServingProcesses:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-            if one.process is not None:
-                one.process.kill()
+            if child.process is not None:
+                child.process.kill()
                 with suppress(subprocess.TimeoutExpired):  # It is stuck in the kernel.
-                    await asyncio.to_thread(one.process.wait, self._limits.worker_idle_s)
-            if one.writing is not None:
-                one.writing.close()
-            for answer in one.answers.values():
-                answer.put_nowait(Unavailable("the process that computed the answer has ended"))
+                    await asyncio.to_thread(child.process.wait, self._limits.worker_idle_s)
+            if child.stdin is not None:
+                child.stdin.close()
+            for response in child.responses.values():
+                response.put_nowait(Unavailable("the process that computed the response has ended"))
         reason = next((task.result() for task in (hung, working) if not task.cancelled()), "")
-        if reason and not one.stopping:
+        if reason and not child.stopping:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
             post(Served(serving=model.serving, state="failed", reason=reason))
         else:
             post(Served(serving=model.serving, state="ended"))
 
-    async def _wait_for_hang(self, one: _Process) -> str:
-        """Returns the reason. Keepalives also find a process that hangs while it has no requests."""
+    async def _wait_for_hang(self, child: _ServingProcess) -> str:
+        """Waits until the process hangs, and returns the reason. Keepalives also find one that hangs while it has no requests."""
         while True:
             await asyncio.sleep(self._limits.worker_check_s)
-            cpu_s = 0.0 if one.process is None else await asyncio.to_thread(cpu_seconds, one.process.pid)
-            if reason := one.watchdog.check(one.pending, cpu_s):
+            cpu_s = 0.0 if child.process is None else await asyncio.to_thread(cpu_seconds, child.process.pid)
+            if reason := child.watchdog.check(child.pending, cpu_s):
                 return reason
-            if one.told.state == "ready" and not one.pending:
-                one.pending = ("step",)
-                one.send(frames.ALIVE, 0)
+            if child.status.state == "ready" and not child.pending:
+                child.pending = ("step",)
+                child.send(frames.ALIVE, 0)
 
-    async def _work(
-        self, one: _Process, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
+    async def _communicate(
+        self,
+        child: _ServingProcess,
+        effect: Serve,
+        transfer: ObjectTransfer,
+        links: Links,
+        post: Callable[[Event], None],
     ) -> str:
-        """Returns why the process has ended."""
-        model = one.model
+        """Starts the process, gives it the weights, and handles its frames. Returns why it has ended."""
+        model = child.model
         try:
-            # It loads torch while the weights arrive.
-            one.process = await asyncio.to_thread(self._start)
-            told, loop = asyncio.StreamReader(), asyncio.get_running_loop()
-            await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(told), one.process.stdout)
-            one.writing, _ = await loop.connect_write_pipe(asyncio.Protocol, one.process.stdin)
-            files = await self._weights(one, effect.peer, transfer, post)
-            request = {
+            # The process imports torch while the weights are downloaded.
+            child.process = await asyncio.to_thread(self._start)
+            stdout, loop = asyncio.StreamReader(), asyncio.get_running_loop()
+            await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdout), child.process.stdout)
+            child.stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, child.process.stdin)
+            files = await self._fetch_weights(child, effect.peer, transfer, post)
+            settings = {
                 "definition": model.definition.decode(),
                 "rewrites": model.rewrites,
                 "files": files,
@@ -188,144 +198,144 @@ class ServingProcesses:
                 "part": effect.part,
                 "positions": model.positions,
             }
-            one.send(frames.STATE, 0, json.dumps(request).encode())
-            one.pending = ("load",)
+            child.send(frames.STATE, 0, json.dumps(settings).encode())
+            child.pending = ("load",)
             while True:
-                kind, number, size = frames.unpack(await told.readexactly(frames.HEAD_BYTES))
-                data = await told.readexactly(size)
+                kind, number, size = frames.unpack(await stdout.readexactly(frames.HEAD_BYTES))
+                data = await stdout.readexactly(size)
                 if kind == frames.STATE:
                     state = json.loads(data)
                     if reason := state.pop("failed", ""):
                         return str(reason)
                     if "prepared" in state:
-                        one.told = replace(one.told, progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
-                        post(one.told)
+                        child.status = replace(child.status, progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
+                        post(child.status)
                         continue
-                    one.context, one.vocabulary = (
-                        state.pop("context", one.context),
-                        state.pop("vocabulary", one.vocabulary),
+                    child.context, child.vocabulary = (
+                        state.pop("context", child.context),
+                        state.pop("vocabulary", child.vocabulary),
                     )
-                    if one.told.state == "loading":
-                        one.finish_pending()
-                    one.told = replace(one.told, state="ready", progress=1.0, **state)
-                    post(one.told)
+                    if child.status.state == "loading":
+                        child.finish_pending()
+                    child.status = replace(child.status, state="ready", progress=1.0, **state)
+                    post(child.status)
                 elif kind == frames.ALIVE:
-                    one.finish_pending()
+                    child.finish_pending()
                 elif kind == frames.PART:
                     message = PartData(serving=model.serving, part=number, data=data)
                     links.send(model.parts[number].host.peer, message)
-                elif (answer := one.answers.get(number)) is not None:
-                    answer.put_nowait(None if kind == frames.END else data)
+                elif (response := child.responses.get(number)) is not None:
+                    response.put_nowait(None if kind == frames.END else data)
         except asyncio.IncompleteReadError:
-            assert one.process is not None
-            return f"its process has ended with code {await asyncio.to_thread(one.process.wait)}"
+            assert child.process is not None
+            return f"its process has ended with code {await asyncio.to_thread(child.process.wait)}"
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__
 
-    async def _weights(
-        self, one: _Process, peer: PeerId, transfer: ObjectTransfer, post: Callable[[Event], None]
+    async def _fetch_weights(
+        self, child: _ServingProcess, peer: PeerId, transfer: ObjectTransfer, post: Callable[[Event], None]
     ) -> dict[str, str]:
-        """The files with the weights of each VNode. Those that the home lacks are downloaded."""
-        states = one.model.states
+        """Returns the path of each VNode's weights file, after downloading those that the home lacks."""
+        states = child.model.states
         whole, done = max(sum(state.size_bytes for state in states), 1), 0
         files: dict[str, str] = {}
         for state in states:
             path = await asyncio.to_thread(self._home.weights, state.sha256)
             if path is None:
-                data = await self._download(one, state, peer, transfer)
+                data = await self._download(child, state, peer, transfer)
                 path = await asyncio.to_thread(self._home.keep_weights, state.sha256, data)
             files[state.vnode] = path
             done += state.size_bytes
-            one.told = replace(one.told, progress=_FETCHED * done / whole)
-            post(one.told)
+            child.status = replace(child.status, progress=_FETCHED * done / whole)
+            post(child.status)
         used = frozenset(Sha256(state.sha256) for each in self._running.values() for state in each.model.states)
         await asyncio.to_thread(self._home.trim_weights, used, self._limits.serving_files_bytes)
         return files
 
     @staticmethod
-    async def _download(one: _Process, state: StateRef, peer: PeerId, transfer: ObjectTransfer) -> bytes:
-        session = one.model.session
+    async def _download(child: _ServingProcess, state: StateRef, peer: PeerId, transfer: ObjectTransfer) -> bytes:
+        session = child.model.session
         for holder in state.holder:
-            with suppress(DCNRError):  # Another one, or the store, has it too.
+            with suppress(DCNRError):  # Another holder, or the store, has it too.
                 address = ",".join(holder.addresses)
                 return await transfer.get_object(holder.peer, session, state.sha256, state.token, address)
         while True:
-            token = one.read or state.token
+            token = child.read or state.token
             try:
                 return await transfer.get_object(peer, session, state.sha256, token)
             except Refused:
-                if token == (one.read or state.token):
+                if token == (child.read or state.token):
                     raise
-                # It has expired meanwhile, and the line broke.
+                # The connection broke and the token has expired meanwhile: retry with the newer one.
 
-    # --- questions ---------------------------------------------------------------------------------------------
+    # --- requests ----------------------------------------------------------------------------------------------
 
     async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
-        one = self._ready(ask.serving)
-        if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in one.tokens):
+        child = self._ready(ask.serving)
+        if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in child.tokens):
             raise Refused("the permission to ask this PNode is wrong or too old: ask the orchestrator for another one")
-        async with aclosing(self._answer(one, ask, frames.DATA, data)) as parts:
-            async for part in parts:
-                yield part
+        async with aclosing(self._stream(child, ask, frames.DATA, data)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
-        one = self._running.get(ask.serving)
-        if one is None or self._sign is None:
+        child = self._running.get(ask.serving)
+        if child is None or self._sign is None:
             return None
-        receipt = ResponseReceipt.of(ask, self._home.peer, one.told.serving_class, one.model.vocabulary, tokens)
+        receipt = ResponseReceipt.of(ask, self._home.peer, child.status.serving_class, child.model.vocabulary, tokens)
         return self._sign(ANSWER, receipt.to_bytes())
 
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
-        """Draw the tokens of another PNode's answer again. Each is drawn after those that the answer has before it, so one pass is enough."""
-        answer = Sha256(hashlib.sha256(effect.receipt).hexdigest())
+        """Audits another PNode's response by resampling it. Each token follows the response's own earlier ones, so one prefill is enough."""
+        response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
         try:
-            message = AnswerAudited(answer=answer, receipt=(await self._drawn_again(effect.receipt),))
+            message = AnswerAudited(answer=response, receipt=(await self._drawn_again(effect.receipt),))
         except DCNRError as error:
-            message = AnswerAudited(answer=answer, reason=str(error) or type(error).__name__)
+            message = AnswerAudited(answer=response, reason=str(error) or type(error).__name__)
         post(DrawnAgain(peer=effect.peer, message=message))
 
     async def _drawn_again(self, data: bytes) -> Signed:
-        answer = ResponseReceipt.from_bytes(data)
-        one = self._ready(answer.serving)
-        if not answer.tokens or self._sign is None:
+        response = ResponseReceipt.from_bytes(data)
+        child = self._ready(response.serving)
+        if not response.tokens or self._sign is None:
             raise Refused("there is nothing to draw, or this PNode has no key")
         tokens: list[int] = []
-        async with aclosing(self._answer(one, answer.question, frames.AGAIN, data)) as parts:
-            async for part in parts:
-                tokens += json.loads(part or b"[]")
+        async with aclosing(self._stream(child, response.question, frames.AGAIN, data)) as chunks:
+            async for chunk in chunks:
+                tokens += json.loads(chunk or b"[]")
         receipt = replace(
-            answer,
+            response,
             peer=self._home.peer,
-            serving_class=one.told.serving_class,
-            vocabulary=one.model.vocabulary,
+            serving_class=child.status.serving_class,
+            vocabulary=child.model.vocabulary,
             tokens=tuple(tokens),
-            audit=answer.id,
+            audit=response.id,
         )
         return self._sign(ANSWER, receipt.to_bytes())
 
-    def _ready(self, serving: str) -> _Process:
-        one = self._running.get(serving)
-        if one is None or one.stopping or one.told.state != "ready" or not one.tokens:
-            raise Unavailable("this PNode does not answer questions to this model, or not yet: ask another one")
-        return one
+    def _ready(self, serving: str) -> _ServingProcess:
+        child = self._running.get(serving)
+        if child is None or child.stopping or child.status.state != "ready" or not child.tokens:
+            raise Unavailable("this PNode does not serve this model, or not yet: ask another one")
+        return child
 
-    async def _answer(self, one: _Process, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
-        check(ask, one.context, one.vocabulary, self._limits)
-        if len(one.answers) >= self._limits.max_open_requests:
-            raise NoCapacity(f"{len(one.answers)} answers are open at this PNode already: try again later")
+    async def _stream(self, child: _ServingProcess, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
+        check(ask, child.context, child.vocabulary, self._limits)
+        if len(child.responses) >= self._limits.max_open_requests:
+            raise NoCapacity(f"{len(child.responses)} requests are open at this PNode already: try again later")
         number = next(self._numbers)
-        answer = one.answers[number] = asyncio.Queue()
+        response = child.responses[number] = asyncio.Queue()
         complete = False
         try:
-            one.send(kind, number, data)
-            while (part := await answer.get()) is not None:
-                if isinstance(part, DCNRError):
-                    raise part
-                yield part
+            child.send(kind, number, data)
+            while (chunk := await response.get()) is not None:
+                if isinstance(chunk, DCNRError):
+                    raise chunk
+                yield chunk
             complete = True
         finally:
-            del one.answers[number]
+            del child.responses[number]
             if not complete:
-                one.send(frames.END, number)
-            if one.stopping and not one.answers:
-                one.over.set()
+                child.send(frames.END, number)
+            if child.stopping and not child.responses:
+                child.must_end.set()

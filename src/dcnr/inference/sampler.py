@@ -1,4 +1,4 @@
-"""Draws tokens from logits. What an answer gets depends on its own logits, settings, seed and position alone."""
+"""Samples tokens from logits. A request's token depends only on its own logits, sampling parameters, seed and position."""
 
 from __future__ import annotations
 
@@ -13,21 +13,20 @@ from torch import Tensor
 from dcnr.errors import ComputeError
 
 _FIRST_TOP: Final = 64
-"""Number of most probable tokens that are looked at first. Usually they are enough, and sorting all takes much longer."""
-_COLDEST: Final = 1e-5
-"""With a lower temperature, quotients could become infinite. The most probable token is taken, as it would be anyway."""
+"""Number of most probable tokens that are examined first. Usually they are enough, and sorting all takes much longer."""
+_GREEDY_TEMPERATURE: Final = 1e-5
+"""Temperatures up to this mean greedy decoding: quotients could overflow, and the most probable token would be sampled anyway."""
 LOGPROB_LEAST: Final = -9999.0
-"""For impossible tokens: JSON has no infinities."""
+"""The logprob that is reported for impossible tokens: JSON has no infinities."""
 
 
 class Sampler:
-    """How the tokens of one answer are drawn.
+    """The sampling parameters of one request, with the tokens that its penalties need.
 
-    ``temperature`` 0 = always the most probable token. Then the steps are, in this order: penalties; the ``top_k`` most probable (0 = all); the
-    smallest set of tokens with a share of ``top_p`` (Holtzman et al., 2020); those at least ``min_p`` times as probable as the first one.
-    ``repetition_penalty`` divides the positive logits of tokens in the text and multiplies the negative ones (Keskar et al., 2019). The others
-    are subtracted for tokens in the answer: ``presence_penalty`` once, ``frequency_penalty`` for each time. ``suppressed`` tokens are
-    never drawn, unless there are no others.
+    ``temperature`` 0 = greedy. Otherwise the order is: penalties; ``top_k`` (0 = all); ``top_p`` (Holtzman et al., 2020); ``min_p``.
+    ``repetition_penalty`` divides the positive logits of tokens in prompt and completion (``answer``) and multiplies the negative ones
+    (Keskar et al., 2019). ``presence_penalty`` is subtracted once for a token in the completion, ``frequency_penalty`` for each occurrence.
+    ``suppressed`` tokens are never sampled, unless there are no others.
     """
 
     def __init__(
@@ -54,18 +53,18 @@ class Sampler:
         self._text |= set(answer)
 
     def add(self, token: int) -> None:
-        """The answer's next token, which later ones depend on if there are penalties."""
+        """Records the completion's next token, for the penalties."""
         if self.penalised:
             self._text.add(token)
             self._answer[token] += 1
 
     def penalise(self, logits: Tensor) -> Tensor:
-        """A changed copy of ``logits`` [vocabulary]."""
+        """Returns a copy of ``logits`` [vocabulary] with penalties and suppressed tokens applied."""
         logits = logits.clone()
         if self._repetition != 1.0 and self._text:
             seen = torch.tensor(sorted(token for token in self._text if token < len(logits)))
-            found = logits[seen]
-            logits[seen] = torch.where(found > 0, found / self._repetition, found * self._repetition)
+            scores = logits[seen]
+            logits[seen] = torch.where(scores > 0, scores / self._repetition, scores * self._repetition)
         if (self._presence or self._frequency) and self._answer:
             counts = {token: count for token, count in self._answer.items() if token < len(logits)}
             less = torch.tensor([self._presence + self._frequency * count for count in counts.values()])
@@ -77,10 +76,10 @@ class Sampler:
 
 
 def draw(logits: Tensor, samplers: Sequence[Sampler], positions: Sequence[int], vocabulary: int) -> list[int]:
-    """A token for each row of ``logits`` [rows, ..], with its sampler, for a position of its text.
+    """Samples a token for each row of ``logits``, with that row's sampler and position. Raises :class:`ComputeError` unless they are
+    finite.
 
-    ``vocabulary``: number of tokens that the tokenizer has; models may have logits for more. Raises :class:`ComputeError` if logits are no
-    numbers.
+    ``vocabulary``: number of tokens that the tokenizer has; models may have logits for more.
     """
     with torch.inference_mode():
         logits = logits[:, :vocabulary]
@@ -92,83 +91,85 @@ def draw(logits: Tensor, samplers: Sequence[Sampler], positions: Sequence[int], 
             raise ComputeError("the logits are not finite: the weights cannot be used")
         tokens: list[int] = first.tolist()
         drawn = [
-            index for index, sampler in enumerate(samplers) if sampler.temperature > _COLDEST and sampler.top_k != 1
+            index
+            for index, sampler in enumerate(samplers)
+            if sampler.temperature > _GREEDY_TEMPERATURE and sampler.top_k != 1
         ]
         if not drawn:
             return tokens
-        cut = [index for index in drawn if _cuts(samplers[index])]
+        cut = [index for index in drawn if _truncates(samplers[index])]
         tops = {}
         if cut:
             values, ids = torch.topk(
                 logits[cut] if len(cut) < len(logits) else logits, min(_FIRST_TOP, logits.shape[1])
             )
-            tops = {index: (values[place].double(), ids[place]) for place, index in enumerate(cut)}
+            tops = {index: (values[rank].double(), ids[rank]) for rank, index in enumerate(cut)}
         for index in drawn:
             sampler = samplers[index]
-            point = _point(sampler.seed, positions[index])
+            uniform = _uniform(sampler.seed, positions[index])
             if index in tops:
-                tokens[index] = _from_top(logits[index], float(best[index]), *tops[index], sampler, point)
+                tokens[index] = _from_top(logits[index], float(best[index]), *tops[index], sampler, uniform)
             else:
                 shares = ((logits[index] - best[index]) / sampler.temperature).exp_().double().cumsum(0)
-                tokens[index] = _at(shares, point)
+                tokens[index] = _inverse_cdf(shares, uniform)
         return tokens
 
 
-def _cuts(sampler: Sampler) -> bool:
+def _truncates(sampler: Sampler) -> bool:
     return sampler.top_k > 0 or sampler.top_p < 1.0 or sampler.min_p > 0.0
 
 
-def _point(seed: int, position: int) -> float:
-    """From 0 to 1, a function of seed and position."""
+def _uniform(seed: int, position: int) -> float:
+    """A uniform random number in [0, 1) that is a function of seed and position."""
     word = np.random.Philox(key=np.array([seed & (2**64 - 1), position], dtype=np.uint64)).random_raw()
     return (int(word) >> 11) / 2.0**53
 
 
-def _at(sums: Tensor, point: float) -> int:
-    """Where ``point`` lies in a distribution, given by its cumulative sums."""
-    return min(int(torch.searchsorted(sums, point * float(sums[-1]), right=True)), len(sums) - 1)
+def _inverse_cdf(sums: Tensor, uniform: float) -> int:
+    """Where ``uniform`` lies in a distribution, given by its cumulative sums."""
+    return min(int(torch.searchsorted(sums, uniform * float(sums[-1]), right=True)), len(sums) - 1)
 
 
-def _from_top(logits: Tensor, best: float, values: Tensor, ids: Tensor, sampler: Sampler, point: float) -> int:
-    """Draw from the most probable tokens, of which ``values`` and ``ids`` are the first ones."""
+def _from_top(logits: Tensor, best: float, values: Tensor, ids: Tensor, sampler: Sampler, uniform: float) -> int:
+    """Samples with top-k, top-p and min-p. ``values`` and ``ids`` are the largest logits; more are fetched if they do not suffice."""
     size = len(logits)
     most = min(sampler.top_k or size, size)
-    whole = None
+    normalizer = None
     if sampler.top_k == 0 and sampler.top_p < 1.0:
-        whole = float(((logits - best) / sampler.temperature).exp_().sum(dtype=torch.float64))
+        normalizer = float(((logits - best) / sampler.temperature).exp_().sum(dtype=torch.float64))
     while True:
         shares = ((values[:most] - best) / sampler.temperature).exp_()
         sums = shares.cumsum(0)
         count = len(shares)
         complete = count == most
-        if sampler.top_p < 1.0 and (whole is not None or complete):
-            total = float(sums[-1]) if whole is None else whole
+        if sampler.top_p < 1.0 and (normalizer is not None or complete):
+            total = float(sums[-1]) if normalizer is None else normalizer
             count = min(count, int(torch.searchsorted(sums, sampler.top_p * total)) + 1)
         if sampler.min_p > 0.0:
             count = min(count, max(1, int((shares >= sampler.min_p).sum())))
-        if complete or (count < len(shares) and (whole is not None or sampler.top_p >= 1.0)):
-            return int(ids[_at(sums[:count], point)])
-        found = torch.topk(logits, min(most, 16 * len(shares)))
-        values, ids = found.values.double(), found.indices
+        if complete or (count < len(shares) and (normalizer is not None or sampler.top_p >= 1.0)):
+            return int(ids[_inverse_cdf(sums[:count], uniform)])
+        top = torch.topk(logits, min(most, 16 * len(shares)))
+        values, ids = top.values.double(), top.indices
 
 
 class Logprobs(NamedTuple):
-    """Of one token, and of the most probable ones in descending order. A token has the same number in both."""
+    """The logprob of one token, and the top logprobs in descending order. A token has exactly the same value in both."""
 
     logprob: float
     top: tuple[tuple[int, float], ...]
 
 
 def logprobs(logits: Tensor, tokens: Sequence[int], top: int, vocabulary: int) -> list[Logprobs]:
-    """For the token that follows each row of ``logits`` [rows, ..]: the logarithm of its probability before any setting of the sampler."""
-    found = []
+    """The logprobs of ``tokens``, one per row of ``logits``, and of the ``top`` most probable ones, before any sampling parameter."""
+    results = []
     with torch.inference_mode():
         values, ids = torch.topk(logits[:, :vocabulary], min(top, vocabulary))
         for row, token, high, best in zip(logits, tokens, values.tolist(), ids.tolist(), strict=True):
             # One row at a time, because several are summed in another order.
-            whole = float(row.logsumexp(0))
-            pairs = tuple((id, max(value - whole, LOGPROB_LEAST)) for id, value in zip(best, high, strict=True))
+            normalizer = float(row.logsumexp(0))
+            pairs = tuple((id, max(value - normalizer, LOGPROB_LEAST)) for id, value in zip(best, high, strict=True))
             # A model may read tokens that it cannot write.
-            own = float(row[token]) - whole if token < len(row) else LOGPROB_LEAST
-            found.append(Logprobs(max(own, LOGPROB_LEAST), pairs))
-    return found
+            own = float(row[token]) - normalizer if token < len(row) else LOGPROB_LEAST
+            results.append(Logprobs(max(own, LOGPROB_LEAST), pairs))
+    return results

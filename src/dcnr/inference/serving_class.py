@@ -1,4 +1,4 @@
-"""Which kernels a process generates with, and which other processes give the same tokens: found out by computing."""
+"""Probes which kernels are batch-invariant on this machine, and derives the serving class: a hash of their results for fixed inputs."""
 
 from __future__ import annotations
 
@@ -15,18 +15,17 @@ from torch.nn import functional
 from dcnr.inference.kernels import QUERY_ROWS, QUERY_ROWS_MOST, linear, rows
 
 PRECISIONS: Final = ("fp16", "float32")
-"""Of the weights. Everything else is computed in float32."""
+"""The precisions in which weights can be served. Everything else is computed in float32."""
 _REVISION: Final = 1
-"""Raise it with every change of this package that can change a bit."""
+"""Revision of the inference arithmetic. Raise it with every change of this package that can change a bit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kernels:
-    """``precision``: one of :data:`PRECISIONS`. ``alone``: libraries give a row other bits beside other rows, so each is computed by itself.
+    """The kernels that a process uses. ``alone`` and ``tiled`` are for :func:`~.kernels.linear`, ``padded`` for :func:`~.kernels.rows`.
 
-    ``padded``: for :func:`~dcnr.inference.kernels.rows`. ``tiled``: for :func:`~dcnr.inference.kernels.linear`.
-
-    The number of threads is part of the class: it changes how long sums are divided. Processes with the same ``serving_class`` give the same tokens for the same request.
+    Processes with the same ``serving_class`` give the same tokens for the same request. The number of threads is part of it, because it
+    changes how long sums are split.
     """
 
     precision: str
@@ -38,9 +37,7 @@ class Kernels:
 
 @functools.cache
 def find_kernels(precision: str) -> Kernels:
-    """The fastest kernels for a precision whose rows do not depend on each other. It takes a tenth of a second, once.
-
-    Weights have this precision on every machine, because memory is planned for it."""
+    """Finds the fastest batch-invariant kernels, in a tenth of a second. The precision is never changed, because memory is planned for it."""
     assert precision in PRECISIONS
     half = precision == "fp16"
     for padded, tiled in ((False, False), (True, False), (True, True)) if half else ((True, False),):
@@ -63,7 +60,7 @@ def _fixed(*shape: int) -> Tensor:
 
 
 def _is_invariant(function: Callable[[Tensor], Tensor], x: Tensor, counts: tuple[int, ...]) -> bool:
-    """Whether a row of a result [.., rows, ..] does not depend on the number of rows, nor on its place."""
+    """Whether a row of the result [.., rows, ..] depends neither on the number of rows nor on its index."""
     results = [function(x.expand(*x.shape[:-2], count, -1).contiguous()) for count in counts]
     return all(torch.equal(result, results[0][..., :1, :].expand_as(result)) for result in results)
 
@@ -92,7 +89,7 @@ def _digest(precision: str, *, alone: bool, tiled: bool) -> str:
 
 
 def _results(half: bool, alone: bool, tiled: bool) -> Iterator[Tensor]:
-    """What the calls of a decoder give for fixed inputs."""
+    """Yields the results of the decoder's operations for fixed inputs."""
     x = _fixed(6, 768)
     yield linear(_fixed(520, 768), _fixed(520), half=half, alone=alone, tiled=tiled)(x)
     queries = x.view(6, 12, 64).transpose(0, 1)

@@ -84,7 +84,7 @@ def _ids(value: Any) -> list[int]:
 
 
 def import_advice(generation: Mapping[str, Any], added: Mapping[int, str], template: str) -> str:
-    """Why importing a release again could correct its chat prompts; '' = it would not."""
+    """Returns a warning if importing a release again could correct its chat prompts, else ''."""
     if TOKENIZER_CONFIG in generation:
         return ""
     spelled = [f"<|{rest.partition('|>')[0]}|>" for rest in template.split("<|")[1:]]

@@ -1,4 +1,4 @@
-"""What the processes with the parts of a model tell each other: the rows of a step with the tensors between VNodes, and the tokens."""
+"""Serializes the messages between the pipeline stages of a served model: batches with their activations, and sampled tokens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The weights of a model in the files of its VNodes, of which one is in memory at a time."""
+"""Reads a model's weights lazily from the files of its VNodes, with one file in memory at a time."""
 
 from __future__ import annotations
 
@@ -14,35 +14,35 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes
 
 _Rows = tuple[int, int] | None
-"""First and last row of a part of a tensor; ``None`` = all of it."""
+"""The range of a tensor's rows that belongs to one node; ``None`` = all rows."""
 
 
 class StoredWeights(Mapping[str, Tensor]):
-    """By ``<node id>.<name>``, under the keys of the model's file. Raises ``ValueError`` and ``OSError`` for files that cannot be used."""
+    """A model's weights by ``<node id>.<name>``, with the ids of the model file. Unusable files raise ``ValueError`` or ``OSError``."""
 
     def __init__(
         self, trained: Network, files: Mapping[VNodeId, str], on_progress: Callable[[float], None] = lambda share: None
     ) -> None:
-        """``trained``: the form to whose VNodes the files belong. ``on_progress`` is called with the share of the files that were read."""
+        """``trained``: the rewritten model to whose VNodes the files belong. ``on_progress`` gets the share of files that were read."""
         self._network, self._files = trained, files
         self._on_progress = on_progress
         self._seen: set[VNodeId] = set()
-        self._places: dict[str, tuple[VNodeId, str, _Rows]] = {}
+        self._locations: dict[str, tuple[VNodeId, str, _Rows]] = {}
         for vnode, info in trained.vnodes.items():
             for spec in info.parameters:
                 whole: _Rows = None
                 for node, rows in as_nodes(trained, vnode, spec, whole, lambda _, first, last: (first, last)):
-                    self._places[f"{node}.{spec.name}"] = vnode, spec.name, rows
-        self._read: tuple[VNodeId | None, Mapping[str, Tensor]] = None, {}
+                    self._locations[f"{node}.{spec.name}"] = vnode, spec.name, rows
+        self._loaded: tuple[VNodeId | None, Mapping[str, Tensor]] = None, {}
 
     def __getitem__(self, key: str) -> Tensor:
-        vnode, name, rows = self._places[key]
-        if self._read[0] != vnode:
-            self._read = None, {}
-            self._read = vnode, self._tensors(vnode)
+        vnode, name, rows = self._locations[key]
+        if self._loaded[0] != vnode:
+            self._loaded = None, {}
+            self._loaded = vnode, self._tensors(vnode)
             self._seen.add(vnode)
             self._on_progress(len(self._seen) / len(self._files))
-        tensor = self._read[1][f"param.{name}"]
+        tensor = self._loaded[1][f"param.{name}"]
         return tensor if rows is None else tensor[slice(*rows)]
 
     def _tensors(self, vnode: VNodeId) -> Mapping[str, Tensor]:
@@ -53,7 +53,7 @@ class StoredWeights(Mapping[str, Tensor]):
             return read_weights(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)), expected)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._places)
+        return iter(self._locations)
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._locations)

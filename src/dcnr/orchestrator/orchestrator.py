@@ -45,7 +45,7 @@ from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import Signer
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
-from dcnr.orchestrator.audit.inference import AnswerAudits
+from dcnr.orchestrator.audit.inference import ResponseAudits
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
@@ -145,9 +145,9 @@ class OrchestratorMachine:
             )
         self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
-        self._answer_audits: AnswerAudits | None = None
+        self._answer_audits: ResponseAudits | None = None
         if self._admissions is not None:
-            self._answer_audits = AnswerAudits(self._effects, self._auditors, self._models, self._admissions)
+            self._answer_audits = ResponseAudits(self._effects, self._auditors, self._models, self._admissions)
         self._sessions = Sessions(
             effects=self._effects,
             planner=Planner(self._effects, self._ledger),

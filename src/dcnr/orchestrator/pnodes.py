@@ -198,7 +198,7 @@ class PNodes:
         for message in self._sessions.deleted.values():
             self._effects.send(peer, message)  # It may have states of a session that was deleted while it was away.
         self._serving.node_up(peer)
-        self._models.look()
+        self._models.reconcile()
 
     def quarantine_changed(self, peer: PeerId, reason: str) -> None:
         self._effects.emit("quarantined" if reason else "quarantine_ended", None, {"peer": peer, "reason": reason})
@@ -259,7 +259,7 @@ class PNodes:
         for owner in self._sessions.oldest_first():
             owner.node_lost(peer, heard_at, reason)
         self._serving.node_lost(peer)
-        self._models.look()
+        self._models.reconcile()
         self._auditors.node_lost(peer)
 
     # --- messages -------------------------------------------------------------------------------------------
@@ -320,7 +320,7 @@ class PNodes:
         if node.foreign_bytes < before:
             self._sessions.place_if_waiting()
         if _states(node) != states:
-            self._models.look()
+            self._models.reconcile()
 
     def _report_restart(self, peer: PeerId, node: Node, restart: m.WorkerRestart) -> None:
         """Emits a worker restart once, although heartbeats repeat it. Rate-limited, so that a PNode cannot flood a session's followers."""

@@ -14,7 +14,7 @@ from dcnr.ids import SHARED, PeerId, SessionId, Sha256, is_temporary
 from dcnr.machine import Effect, Evict, HomeScanned, Instant, ScanHome
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.inference.replicas import Servings
+from dcnr.pnode.inference.replicas import LocalReplicas
 from dcnr.protocol import messages as m
 
 T = TypeVar("T")
@@ -27,7 +27,7 @@ class HomeCollector:
         self,
         hosts: Hosts,
         contributors: ContributorSessions,
-        servings: Servings,
+        servings: LocalReplicas,
         orchestrators: Callable[[], Collection[PeerId]],
         limits: Limits,
         out: list[Effect],

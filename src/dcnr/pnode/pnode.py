@@ -58,7 +58,7 @@ from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.handover import Handover
 from dcnr.pnode.home import HomeCollector
 from dcnr.pnode.hosting.tickets import Hosts
-from dcnr.pnode.inference.replicas import Servings
+from dcnr.pnode.inference.replicas import LocalReplicas
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
 from dcnr.pnode.pipeline.inputs import answer_to
@@ -154,7 +154,9 @@ class PNodeMachine:
         self._hosts.contributors = self._contributors
         self._processes.users = self._hosts, self._contributors
         self._handover = Handover(self._hosts, self._links, limits, self._out, self._heartbeat)
-        self._servings = Servings(peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted)
+        self._servings = LocalReplicas(
+            peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted
+        )
         self._home = HomeCollector(
             self._hosts, self._contributors, self._servings, self._links.orchestrators, limits, self._out
         )

@@ -29,11 +29,11 @@ def run_gateway(
     precision: str = "",
     ready: Callable[[str], None] = lambda address: None,
 ) -> None:
-    """Answer HTTP requests at ``listen`` with the models of ``network`` until the process gets a signal.
+    """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`.
 
-    ``keys``: API keys, of which every request needs one; none = no request does. ``hosts``: names of this machine that clients may use if
-    only it is served. ``origins``: web pages that may call the API. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready`` is called with the address, unless this is a child of `dcnr up`. Raises :class:`AddressInUse` and
-    :class:`Unavailable`.
+    ``keys``: API keys, of which every request needs one; () = none does. ``hosts``: further host names that clients may use if ``listen``
+    is a loopback address. ``origins``: web origins that may call the API. ``precision``: of the weights, ``fp16`` or ``float32``. ``ready``
+    is called with the address, unless this is a child of `dcnr up`.
     """
     from dcnr.gateway.middleware import Access
 
@@ -41,7 +41,7 @@ def run_gateway(
         host = host_of(listen)
         address = address_of(listen, listener)
 
-        def tell() -> None:
+        def announce() -> None:
             if supervised():
                 line = {"ready": True, "address": address, "listen": address, "peer": "", "community": False}
                 sys.stdout.write(json.dumps(line) + "\n")
@@ -51,7 +51,7 @@ def run_gateway(
 
         allowed = frozenset(name.lower() for name in hosts) if is_loopback(host) else None
         asyncio.run(
-            _serve(network, listener, Access(keys=keys, hosts=allowed, origins=frozenset(origins)), precision, tell)
+            _serve(network, listener, Access(keys=keys, hosts=allowed, origins=frozenset(origins)), precision, announce)
         )
 
 
@@ -77,7 +77,7 @@ async def _serve(
         server = server_of(application(models, access, watched=watch))
 
         def end(number: int) -> None:
-            watch.end()  # Pages would stay connected for ever.
+            watch.end()  # Dashboards would stay connected for ever.
             server.handle_exit(number, None)
 
         for number in (signal.SIGTERM, signal.SIGINT):

@@ -1,4 +1,4 @@
-"""Models of a network that read and write text, with all that a conversation needs: tokenizer, chat template, and where answers end."""
+"""A network's language models for the gateway and ``dcnr chat``, each with its generator, tokenizer, chat template and end tokens."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
-from dcnr.client.inference import Answers
-from dcnr.client.inference import Piece as Answered
+from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
-from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName
+from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Unavailable, UnknownName
 from dcnr.gateway.chat.templates import PLAIN_STOPS, ChatTemplates
-from dcnr.gateway.ports import Listed, Piece, Prompt
+from dcnr.gateway.ports import Listed, Prompt
+from dcnr.inference.outputs import TokenChunk
 from dcnr.inference.special_tokens import end_tokens, import_advice, named_tokens
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LENGTH, STOP
@@ -29,54 +29,35 @@ from dcnr.session.release import CURRENT, Release, ReleaseInfo
 logger = logging.getLogger(__name__)
 
 
-class Source(Protocol):
-    """Where the tokens of answers come from."""
-
-    def stream(
-        self,
-        prompt: Sequence[int],
-        *,
-        max_tokens: int,
-        sampling: m.Sampling,
-        seed: int | None,
-        stop: Sequence[int],
-        logprobs: int,
-        prompt_logprobs: bool,
-        min_tokens: int,
-    ) -> AsyncGenerator[Answered]:
-        """See :meth:`dcnr.client.inference.Answers.stream`."""
-        ...
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Alone:
-    """One PNode has the whole model, and keeps what it has computed."""
+class CachedGenerator:
+    """Generates on the model's KV-cached replicas."""
 
     answers: Answers
     model: Model
 
-    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[Answered]:
+    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        async with aclosing(self.answers.stream(prompt, **settings)) as pieces:
-            async for piece in pieces:
-                yield piece
+        async with aclosing(self.answers.stream(prompt, **settings)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
 
 def _text_format(model: Model) -> tuple[object, ...]:
-    """What the prompt and the end tokens of a request depend on."""
+    """The parts of a model version on which a request's prompt and end tokens depend."""
     release = model.release
     return model.tokenizer, *(("", {}) if release is None else (release.chat_template, release.generation))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Recomputed:
-    """For models that mix positions outside of attention: the complete text is computed again for each token."""
+class UncachedGenerator:
+    """Generates without a KV cache, for models that mix positions outside of causal attention."""
 
     client: AsyncClient
     target: str
-    """Id of the release or session whose weights answer."""
+    """Id of the release or session whose weights are used."""
     fingerprint: str
 
     async def stream(
@@ -90,7 +71,7 @@ class Recomputed:
         logprobs: int,
         prompt_logprobs: bool,
         min_tokens: int,
-    ) -> AsyncGenerator[Answered]:
+    ) -> AsyncGenerator[TokenChunk]:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
         if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens:
             raise NotInThisVersion(
@@ -105,28 +86,25 @@ class Recomputed:
             seed=secrets.randbelow(2**31) if seed is None else seed,
         )
         count = 0
-        async with aclosing(self.client.stream(request)) as replies:
-            async for reply in replies:
-                assert isinstance(reply, m.Generated)
-                if reply.token < 0:  # The first record names the session and step; it carries no token.
-                    continue
+        async with aclosing(uncached_tokens(self.client, request)) as tokens:
+            async for token in tokens:
                 count += 1
-                finish = STOP if reply.token in stop else LENGTH if count == max_tokens else ""
-                yield Answered(tokens=(reply.token,), finish=finish, fingerprint=self.fingerprint)
+                finish = STOP if token in stop else LENGTH if count == max_tokens else ""
+                yield TokenChunk(tokens=(token,), finish=finish, fingerprint=self.fingerprint)
                 if finish:
                     return
 
 
 @dataclass(frozen=True, kw_only=True)
 class TextModel:
-    """Implements :class:`~dcnr.gateway.ports.Model`."""
+    """One version of a language model. Implements :class:`~dcnr.gateway.ports.Model`, which describes the members."""
 
     templates: ChatTemplates
-    source: Source
+    generator: CachedGenerator | UncachedGenerator
     context: int
     tokenizer: Tokenizer
     release: Release | None
-    """The one with these weights, or with which their session began."""
+    """The release with these weights, or from which their session started."""
 
     @property
     def named(self) -> Mapping[str, str]:
@@ -146,7 +124,7 @@ class TextModel:
 
     @property
     def advice(self) -> str:
-        """See :func:`~dcnr.inference.special_tokens.import_advice`."""
+        """A warning if importing the release again could correct its chat prompts, else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
     @property
@@ -158,7 +136,6 @@ class TextModel:
         return "" if self.release is None else self.release.chat_template
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        """See :meth:`~dcnr.gateway.ports.Model.conversation`."""
         messages, variables = await asyncio.to_thread(self._escaped, [messages, variables])
         text = await self.templates.render(self.chat_template, messages, {**self.named, **variables})
         # A template writes the BOS token itself.
@@ -166,7 +143,7 @@ class TextModel:
         return Prompt(tokens=tokens, stop=() if self.chat_template else PLAIN_STOPS)
 
     def _escaped(self, value: Any) -> Any:
-        """A JSON value whose strings cannot become special tokens, so that a user's text cannot end its message."""
+        """Escapes special tokens in all strings of a JSON value, so that a user's text cannot end its message."""
         match value:
             case str():
                 return self.tokenizer.escape(value)
@@ -176,13 +153,12 @@ class TextModel:
                 return [self._escaped(inner) for inner in value]
         return value
 
-    def answer(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[Piece]:
-        """See :meth:`~dcnr.gateway.ports.Model.answer`."""
-        return self.source.stream(prompt, **settings)
+    def answer(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+        return self.generator.stream(prompt, **settings)
 
 
 class TextModels:
-    """Those of one network. Implements :class:`~dcnr.gateway.ports.Network`. Use it as an asynchronous context manager."""
+    """The language models of one network. Implements :class:`~dcnr.gateway.ports.Network`. Use it as an asynchronous context manager."""
 
     def __init__(
         self,
@@ -191,14 +167,13 @@ class TextModels:
         precision: str = "",
         warn: Callable[[str], None] = logger.warning,
     ) -> None:
-        """``precision``: of the weights, as in :meth:`~dcnr.client.requests.Requests.answers`. ``warn`` is called once for each release
-        that should be imported again."""
+        """``precision``: of the weights, ``fp16`` or ``float32``. ``warn`` is called once for each release that should be imported again."""
         self._warn = warn
         self._client = client
         self._templates = templates
         self._precision = precision
         self._answers: dict[str, Answers] = {}
-        """By the names that were asked for."""
+        """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
         self._checked: set[str] = set()
         """Names of releases whose :attr:`TextModel.advice` was passed on."""
@@ -211,21 +186,20 @@ class TextModels:
             await answers.close()
 
     async def models(self) -> list[Listed]:
-        """``current``, releases, models, and sessions with a checkpoint."""
-        found: dict[str, float] = {}
+        """Lists ``current``, the releases, and the models and sessions with a checkpoint, as far as they have a tokenizer."""
+        created: dict[str, float] = {}
         for info in reversed(await self._client.releases()):
             if info.release.reads:
                 if info.current:
-                    found = {CURRENT: info.added_unix_s} | found
-                found[info.release.name] = info.added_unix_s
+                    created = {CURRENT: info.added_unix_s} | created
+                created[info.release.name] = info.added_unix_s
         for session in reversed(await self._client.sessions()):
             if session.committed_step > 0 and Record.from_bytes(session.record).tokenizer:
                 for name in (session.network_name, session.name or session.session):
-                    found.setdefault(name, session.created_unix_s)
-        return [Listed(name=name, created_unix_s=at) for name, at in found.items()]
+                    created.setdefault(name, session.created_unix_s)
+        return [Listed(name=name, created_unix_s=at) for name, at in created.items()]
 
     async def model(self, name: str) -> TextModel:
-        """See :meth:`~dcnr.gateway.ports.Network.model`."""
         model = await self._model(name)
         if model.release is not None and model.release.name not in self._checked:
             self._checked.add(model.release.name)
@@ -238,28 +212,32 @@ class TextModels:
             self._answers[name] = self._client.answers(name, self._precision)
         answers = self._answers[name]
         try:
-            model = await answers.model()
+            model = await choose_generator(answers)
         except DCNRError as error:
-            # Clients could ask for any number of names that mean nothing.
-            if self._answers.get(name) is answers:
-                del self._answers[name]
-                await answers.close()
-            if isinstance(error, NotInThisVersion | Refused):  # Older orchestrators refuse the question.
-                return await self._recomputed(name)
+            await self._forget(name, answers)
             if name == CURRENT and isinstance(error, UnknownName):
                 raise UnknownName(
                     "no release is promoted: name a model, or promote one with `dcnr model promote`"
                 ) from error
             raise
+        if model is None:
+            await self._forget(name, answers)
+            return await self._uncached_model(name)
         return TextModel(
             templates=self._templates,
-            source=Alone(answers=answers, model=model),
+            generator=CachedGenerator(answers=answers, model=model),
             context=model.context,
             tokenizer=await self._tokenizer(name, model.tokenizer),
             release=model.release,
         )
 
-    async def _recomputed(self, name: str) -> TextModel:
+    async def _forget(self, name: str, answers: Answers) -> None:
+        """Stops following a name without replicas. Clients could ask for any number of them."""
+        if self._answers.get(name) is answers:
+            del self._answers[name]
+            await answers.close()
+
+    async def _uncached_model(self, name: str) -> TextModel:
         info = await self._client.trained(name)
         if isinstance(info, ReleaseInfo):
             reads, target, step = info.release.reads, info.id, 0
@@ -270,7 +248,7 @@ class TextModels:
             reads, target, step, context = record.tokenizer, info.session, info.committed_step, record.context
         return TextModel(
             templates=self._templates,
-            source=Recomputed(client=self._client, target=target, fingerprint=f"{target[:12]}-{step}"),
+            generator=UncachedGenerator(client=self._client, target=target, fingerprint=f"{target[:12]}-{step}"),
             context=context,
             tokenizer=await self._tokenizer(name, reads),
             release=await self._client.base_release(info),
@@ -281,12 +259,12 @@ class TextModels:
             raise InvalidData(f"{name!r} reads no text")
         if sha256 not in self._tokenizers:
             data = await self._client.data.get_dataset_object(tokenizer_key(sha256))
-            self._tokenizers[sha256] = await asyncio.to_thread(_load, data)
+            self._tokenizers[sha256] = await asyncio.to_thread(_warm_tokenizer, data)
         return self._tokenizers[sha256]
 
 
-def _load(data: bytes) -> Tokenizer:
-    """Its first prompt takes as long as loading it, which can be a second."""
+def _warm_tokenizer(data: bytes) -> Tokenizer:
+    """Loads a tokenizer and warms it up: its first prompt takes as long as loading it, which can be a second."""
     tokenizer = load_tokenizer(data)
     tokenizer.encode_prompt("", begins=True)
     return tokenizer

@@ -1,4 +1,4 @@
-"""The web server of a gateway, and of a volunteer's page."""
+"""The web server of a gateway, and of a volunteer's dashboard."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @contextlib.contextmanager
 def listening(address: str) -> Iterator[socket.socket]:
-    """Raises :class:`AddressInUse`, and :class:`Unavailable` if this machine does not have the address."""
+    """Opens a listening socket. Raises :class:`AddressInUse`, and :class:`Unavailable` if this machine does not have the address."""
     host, port = host_of(address), int(address.rpartition(":")[2])
     try:
         family, kind, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
@@ -37,7 +37,7 @@ def listening(address: str) -> Iterator[socket.socket]:
 
 
 def address_of(listen: str, listener: socket.socket) -> str:
-    """With the port that the system has chosen."""
+    """The listener's address, with the port that the system has chosen."""
     return join_address(host_of(listen), listener.getsockname()[1])
 
 
@@ -50,7 +50,7 @@ def server_of(app: Starlette, limits: Limits = LIMITS) -> uvicorn.Server:
     class Server(uvicorn.Server):
         @contextlib.contextmanager
         def capture_signals(self) -> Generator[None]:
-            """The base would send them again at the end, and the process would not end in order."""
+            """Leaves signals alone. uvicorn would raise them again at the end, and the process would not shut down in order."""
             yield
 
     return Server(

@@ -13,7 +13,7 @@ from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import LoopThread
 from dcnr.errors import DCNRError
-from dcnr.gateway.responses import Part
+from dcnr.gateway.responses import TextChunk
 from dcnr.membership.names import invented
 from dcnr.protocol.inference import LENGTH
 from dcnr.runtime.terminal import strip_controls
@@ -102,14 +102,14 @@ class _StreamedResponse:
         self._first_s = self._last_s = 0.0
         self._untrusted: frozenset[str] = frozenset()
 
-    def add(self, part: Part) -> None:
+    def add(self, part: TextChunk) -> None:
         if part.tokens:
             self._last_s = time.monotonic()
             if not self._tokens:
                 self._first_s, self._first_tokens = self._last_s, part.tokens
             self._tokens += part.tokens
         self.finish = part.finish
-        self._untrusted |= part.strangers
+        self._untrusted |= part.untrusted
         self._text += strip_controls(part.text)
         # Many responses begin or end with whitespace, which only separates them from other messages in the prompt.
         visible = self._text.strip()

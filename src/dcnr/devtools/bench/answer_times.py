@@ -19,7 +19,7 @@ from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.orchestrator.inference.splitting import line_of
+from dcnr.orchestrator.inference.splitting import layout_of
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
 
@@ -150,7 +150,7 @@ def _memory(graph: Graph, parts: int) -> int | None:
     """For each PNode: one byte too little for fewer parts."""
     if parts == 1:
         return None
-    line = line_of(rewritten(analyse(graph.definition()), SERVING), "fp16")
+    line = layout_of(rewritten(analyse(graph.definition()), SERVING), "fp16")
     together = line.size(0, len(line.vnodes), line.cached(parts - 1, LIMITS))
     return LIMITS.serving_overhead_bytes + together // (parts - 1) - 1
 

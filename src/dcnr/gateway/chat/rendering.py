@@ -1,8 +1,8 @@
-"""A program that runs chat templates, because those of a stranger may compute for ever or fill the memory.
+"""A sandbox process that renders chat templates, because an untrusted template may compute for ever or fill the memory.
 
 ``python -m dcnr.gateway.chat.rendering CPU_S MEMORY_BYTES CHARACTERS``. Each line of the input is a JSON object with ``template`` and
 ``variables``, each line of the output one with ``text``, or with ``error``: a sentence about the template or the conversation. The
-system ends the process when it has computed for CPU_S, without an answer.
+system ends the process when it has computed for CPU_S, without a reply.
 
 The environment is that of ``transformers``, for which templates are written.
 """
@@ -37,12 +37,12 @@ class _Generation(Extension):
         return parser.parse_statements(("name:endgeneration",), drop_needle=True)
 
 
-class Refused(TemplateError):
+class TemplateRefusal(TemplateError):
     """The template itself refuses the conversation."""
 
 
 def _raise(message: object) -> NoReturn:
-    raise Refused(str(message))
+    raise TemplateRefusal(str(message))
 
 
 def _to_json(value: Any, ensure_ascii: bool = False, **options: Any) -> str:
@@ -78,7 +78,7 @@ def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str
         text = _joined(_compiled(template).generate({"tools": None, "documents": None} | variables), most)
         text.encode()  # A template can write lone surrogates, which no tokenizer reads.
         return {"text": _before_continuation(text) if continued else text}
-    except Refused as error:
+    except TemplateRefusal as error:
         return {"error": str(error).encode(errors="replace").decode()}
     except MemoryError:
         return {"error": "the model's chat template needs too much memory"}
@@ -97,7 +97,7 @@ def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str
 def _before_continuation(text: str) -> str:
     before, found, after = text.rpartition(_CONTINUE.strip())
     if not found:
-        raise Refused("continue_final_message: the model's chat template does not write the last message")
+        raise TemplateRefusal("continue_final_message: the model's chat template does not write the last message")
     return before if after.startswith(" ") else before.rstrip()
 
 
@@ -119,9 +119,9 @@ def main(cpu_s: float, memory_bytes: int, characters: int) -> None:
     for line in sys.stdin.buffer:
         # Counts computing, not waiting, so a busy machine does not matter. The signal ends the process.
         signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s)
-        answer = render(**json.loads(line), most=characters)
+        reply = render(**json.loads(line), most=characters)
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        sys.stdout.buffer.write(json.dumps(answer).encode() + b"\n")
+        sys.stdout.buffer.write(json.dumps(reply).encode() + b"\n")
         sys.stdout.buffer.flush()
 
 

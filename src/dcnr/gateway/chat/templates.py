@@ -31,7 +31,7 @@ class ChatTemplates:
     def __init__(self, limits: Limits = LIMITS) -> None:
         self._limits = limits
         self._process: asyncio.subprocess.Process | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def __aenter__(self) -> ChatTemplates:
         return self
@@ -51,20 +51,20 @@ class ChatTemplates:
         """
         values = {"add_generation_prompt": True, **(variables or {}), "messages": messages}
         request = json.dumps({"template": template or PLAIN, "variables": values}).encode() + b"\n"
-        async with self._turn:
+        async with self._lock:
             try:
                 async with asyncio.timeout(self._limits.request_timeout_s):
-                    answer = await self._answer(request)
+                    reply = await self._call(request)
             except BaseException as error:  # The next one would get the answer to this one.
                 await self._end()
                 if isinstance(error, TimeoutError):
                     raise Unavailable("the model's chat template was not finished in time: try again later") from error
                 raise
-        if "error" in answer:
-            raise UsageError(answer["error"], argument="")
-        return answer["text"]
+        if "error" in reply:
+            raise UsageError(reply["error"], argument="")
+        return reply["text"]
 
-    async def _answer(self, request: bytes) -> dict[str, str]:
+    async def _call(self, request: bytes) -> dict[str, str]:
         if self._process is None:
             self._process = await self._start()
         process = self._process
@@ -74,8 +74,8 @@ class ChatTemplates:
             process.stdin.write(request)
             await process.stdin.drain()
         if line := await process.stdout.readline():
-            answer: dict[str, str] = json.loads(line)
-            return answer
+            reply: dict[str, str] = json.loads(line)
+            return reply
         code = await process.wait()
         self._process = None
         if code == -signal.SIGVTALRM:

@@ -46,7 +46,7 @@ function options(element, curves) {
   };
 }
 
-// `curves`: each with a label, the number of its colour, its points by step, and `marks` if there are few.
+// A line chart. `curves`: each with a label, the number of its colour, its points by step, and `marks` if there are few.
 export function Chart({ curves }) {
   const element = useRef();
   const plot = useRef();

@@ -10,14 +10,14 @@ export const key = {
   set: (value) => (value ? localStorage.setItem(KEY, value) : localStorage.removeItem(KEY)),
 };
 
-// Throws an error with the server's message and `status`.
+// Sends a request with the API key. Throws an error with the server's message and `status`.
 export async function ask(path, { body, signal } = {}) {
   const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
   const sent = body && { method: "POST", body: JSON.stringify(body), headers: { ...headers, "Content-Type": "application/json" } };
   const response = await fetch(path, { headers, signal, ...sent });
   if (response.ok) return response;
-  const said = await response.json().catch(() => null);
-  throw Object.assign(new Error(said?.error?.message ?? response.statusText), { status: response.status });
+  const reply = await response.json().catch(() => null);
+  throw Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status });
 }
 
 // The data of each server-sent event. EventSource could not send the key.
@@ -32,7 +32,7 @@ export async function* events(response) {
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 
-// RFC 7386. What has not changed stays the same object. Keys are names of users, so objects have no prototype.
+// Applies a JSON merge patch (RFC 7386); unchanged objects keep their identity. Users choose keys, so objects have no prototype.
 function merged(old, patch) {
   if (!isObject(patch)) return patch;
   const result = Object.assign(Object.create(null), isObject(old) ? old : null);
@@ -43,7 +43,7 @@ function merged(old, patch) {
   return result;
 }
 
-// The newest state, and why it is not current. A new `attempt` connects again.
+// Subscribes to the server's state; `broken` says why it is stale. A new `attempt` connects again.
 export function useLive(attempt) {
   const [live, setLive] = useState({ state: null, broken: "", refused: false });
   useEffect(() => {

@@ -1,4 +1,4 @@
-// The page of a gateway: its views, and whether anything is wrong.
+// The gateway's dashboard: its views, and whether anything is wrong.
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { useLive } from "./live.js";
 import { Banner, Empty, Header } from "./parts.js";
@@ -22,7 +22,7 @@ const VIEWS = {
 const INCIDENT_S = 900; // For this long, the loss of a machine stays at the top.
 
 // The view and its subject, from `#/machines/ID`.
-function usePlace() {
+function useRoute() {
   const [hash, setHash] = useState(location.hash);
   useEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
   const [, view = "", subject = ""] = hash.split("/");
@@ -48,7 +48,7 @@ function Condition({ state, broken, all }) {
 function Page() {
   const [attempt, setAttempt] = useState(0);
   const { state, broken, refused } = useLive(attempt);
-  const [view, subject] = usePlace();
+  const [view, subject] = useRoute();
   const main = useRef();
   const moved = useRef(false);
   const [title, View] = VIEWS[view];

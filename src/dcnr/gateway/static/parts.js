@@ -1,4 +1,4 @@
-// What several views are made of. Preact escapes every text.
+// Components that several views share. Preact escapes every text.
 import { html, useState } from "./vendor/htm-preact.js";
 import { number } from "./words.js";
 
@@ -13,7 +13,7 @@ export const Card = ({ title, aside, name = "", children }) => html`
     ${title && html`<header><h2>${title}</h2>${aside}</header>`}${children}
   </section>`;
 
-// `tone`: good, warning or bad.
+// A notice. `tone`: good, warning or bad.
 export const Banner = ({ tone, title, children }) => html`
   <div class="banner ${tone}"><p><strong>${title}</strong>${" "}${children}</p></div>`;
 
@@ -25,7 +25,7 @@ export const Facts = ({ rows, large }) => html`
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
-// What `useAsked` has brought, given to a function.
+// Renders the data that `useAsked` has fetched, or else its error or a placeholder.
 export const Asked = ({ answer, children }) =>
   answer.data ? children(answer.data) : html`<${Empty}>${answer.error ?? "Loading…"}<//>`;
 
@@ -38,7 +38,7 @@ export const Table = ({ label, head, children }) => html`
     </table>
   </div>`;
 
-// The first of many things, and a button for more. Drawing thousands every second would be slow.
+// Pagination: returns the first items, and a button for more. Drawing thousands every second would be slow.
 export function useSome(things, step) {
   const [most, setMost] = useState(step);
   const more = html`<button class="more" onClick=${() => setMost(most + step)}>Show more of ${number(things.length)}</button>`;

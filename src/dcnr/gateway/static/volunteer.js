@@ -1,4 +1,4 @@
-// The page of `dcnr join --http`: what this machine does, and what its volunteer lets it do.
+// The volunteer's dashboard, of `dcnr join --http`: what this machine does, and what its volunteer lets it do.
 import { html, render, useState } from "./vendor/htm-preact.js";
 import { ask, useLive } from "./live.js";
 import { Banner, Card, Empty, Facts, Header } from "./parts.js";
@@ -32,14 +32,14 @@ function Machine({ state, broken, restarting, onOffered }) {
   const change = (body, done) => ask("api/v1/settings", { body }).then(() => (setError(""), done?.()), (failure) => setError(failure.message));
   const word = restarting ? "Starting again" : broken ? "Unknown" : state.paused ? "Paused" : state.working ? "Working" : "Waiting";
   const fixed = restarting || Boolean(broken);
-  const paused = state.working ? "It hands over its work, and then stops computing." : "It computes nothing until you let it go on.";
+  const paused = state.working ? "It hands over its work, and then stops computing." : "It computes nothing until you resume it.";
   return html`
     ${error && html`<div role="alert"><${Banner} tone="bad" title="Nothing was changed.">${sentence(error)}<//></div>`}
     <${Card} name="training">
       <p class="state ${word === "Working" ? "running" : "stopped"}">${word}</p>
       <div class="row spread">
         <h1>${state.name}</h1>
-        <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>${state.paused ? "Go on" : "Pause"}</button>
+        <button disabled=${fixed} onClick=${() => change({ paused: !state.paused })}>${state.paused ? "Resume" : "Pause"}</button>
       </div>
       <p role="status">${!fixed && (state.paused ? paused : html`${sentence(state.doing)} <span class="muted">Since ${moment(state.doing_unix_s)}.</span>`)}</p>
       ${!fixed && !state.paused && state.doing.includes("VNode") && html`<p class="muted">A VNode is one node of the model's graph, such as a linear layer.</p>`}
@@ -60,12 +60,12 @@ function Machine({ state, broken, restarting, onOffered }) {
 
 function Page() {
   const { state, broken } = useLive(0);
-  // The PNode may end before it has said that it starts again, so the page remembers which start it has asked to end.
+  // The PNode may end before it has said that it starts again, so the dashboard remembers which start it has asked to end.
   const [ending, setEnding] = useState(null);
   const restarting = Boolean(state) && (state.restarting || state.started_unix_s === ending);
   const banner = restarting
     ? html`<${Banner} tone="warning" title="The PNode is starting again.">It measures its speed first, which takes up to a minute.<//>`
-    : broken && html`<${Banner} tone="warning" title="The PNode does not answer.">This page goes on when <code>dcnr join</code> runs.<//>`;
+    : broken && html`<${Banner} tone="warning" title="The PNode does not answer.">This dashboard reconnects when <code>dcnr join</code> runs.<//>`;
   return html`
     <${Header} live=${state && !broken}><span class="muted">This machine</span><//>
     <main class="narrow">

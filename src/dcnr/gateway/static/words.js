@@ -1,4 +1,4 @@
-// Figures in words.
+// Formats numbers, sizes, durations and times.
 const plain = new Intl.NumberFormat("en");
 const three = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 

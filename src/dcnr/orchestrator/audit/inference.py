@@ -20,7 +20,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import Served, Weights
+from dcnr.orchestrator.inference.replicas import ModelVersion, ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import MIN_TOKENS
 from dcnr.trust.ledger import SettledWork
@@ -32,14 +32,14 @@ AUDITORS_MOST = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Found:
+class _Resampled:
     """What an auditor has drawn."""
 
     receipt: ResponseReceipt
     signed: m.Signed
 
 
-class AnswerAudits:
+class ResponseAudits:
     """See the module's docstring."""
 
     def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
@@ -53,27 +53,27 @@ class AnswerAudits:
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
         """A client has got this answer. Raises :class:`ProtocolError` if the PNode has not signed it."""
         effects, signed = self._effects, message.receipt
-        answer = ResponseReceipt.from_bytes(signed.body)
-        answer.check(signed, effects.verify)
-        if peer_of(signed.key) != answer.peer:  # Ids of the first release do not follow from the key.
-            key, _ = await self._admissions.member(answer.peer)
+        response = ResponseReceipt.from_bytes(signed.body)
+        response.check(signed, effects.verify)
+        if peer_of(signed.key) != response.peer:  # Ids of the first release do not follow from the key.
+            key, _ = await self._admissions.member(response.peer)
             if key != signed.key.hex():
-                raise ProtocolError(f"PNode {answer.peer[:12]} has another key")
-        served, limits = self._models.served(answer.serving), effects.limits
+                raise ProtocolError(f"PNode {response.peer[:12]} has another key")
+        served, limits = self._models.served(response.serving), effects.limits
         drawn = int(effects.draw_key(), 16) < limits.response_audit_share * 2**128
         if (
             drawn
             and served is not None
-            and answer.tokens
-            and not answer.audit
-            and answer.id not in self._audited
+            and response.tokens
+            and not response.audit
+            and response.id not in self._audited
             and len(self._audited) < limits.max_response_audits
-            and answer.peer in effects.nodes
-            and answer.peer not in effects.nodes.distrusted
-            and not self._auditors.is_trusted(answer.peer)
+            and response.peer in effects.nodes
+            and response.peer not in effects.nodes.distrusted
+            and not self._auditors.is_trusted(response.peer)
         ):
-            self._audited.add(answer.id)
-            effects.flows.start(self._audit(answer, signed, served))
+            self._audited.add(response.id)
+            effects.flows.start(self._audit(response, signed, served))
         return m.AnswerReported()
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
@@ -81,54 +81,54 @@ class AnswerAudits:
         if peer in self._asked and self._asked[peer][0] == message.answer:
             self._asked[peer][1](message)
 
-    async def _audit(self, answer: ResponseReceipt, signed: m.Signed, served: Served) -> None:
-        nodes, is_trusted, found = self._effects.nodes, self._auditors.is_trusted, list[_Found]()
-        asked, doubted = [answer.peer], False
+    async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
+        nodes, is_trusted, results = self._effects.nodes, self._auditors.is_trusted, list[_Resampled]()
+        asked, doubted = [response.peer], False
         while not (
             result := decided(
-                found,
-                lambda one: first_wrong(answer, one.receipt) >= 0,
-                lambda one, other: one.receipt.tokens == other.receipt.tokens,
-                lambda one: is_trusted(one.receipt.peer),
+                results,
+                lambda each: first_wrong(response, each.receipt) >= 0,
+                lambda each, other: each.receipt.tokens == other.receipt.tokens,
+                lambda each: is_trusted(each.receipt.peer),
             )
         ):
-            auditor = await self._find(answer, served, asked, disputed=doubted)
+            auditor = await self._find_auditor(response, served, asked, disputed=doubted)
             if auditor is None:
                 break
             asked.append(auditor)
-            if (computed := self._read(answer, auditor, await self._draw_again(auditor, signed.body))) is None:
+            if (computed := self._check_reply(response, auditor, await self._resample(auditor, signed.body))) is None:
                 continue
-            found.append(computed)
-            if not doubted and first_wrong(answer, computed.receipt) >= 0:
+            results.append(computed)
+            if not doubted and first_wrong(response, computed.receipt) >= 0:
                 # Nobody gets answers from it until this is decided.
                 doubted = True
-                nodes.distrust(answer.peer)
-                self._models.look()
-        self._audited.discard(answer.id)
+                nodes.distrust(response.peer)
+                self._models.reconcile()
+        self._audited.discard(response.id)
         evidence, reason = Sha256(""), ""
         if result == FAILED:
-            others = tuple(one.signed for one in found if first_wrong(answer, one.receipt) >= 0)
-            evidence = self._accuse(answer, signed, others, served.weights)
+            others = tuple(each.signed for each in results if first_wrong(response, each.receipt) >= 0)
+            evidence = self._accuse(response, signed, others, served.weights)
         elif result == PASSED and doubted:
-            nodes.trust_again(answer.peer)
-            self._auditors.suspect(*(one.receipt.peer for one in found if first_wrong(answer, one.receipt) >= 0))
+            nodes.trust_again(response.peer)
+            self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
         elif doubted:
-            self._auditors.suspect(answer.peer)
+            self._auditors.suspect(response.peer)
             reason = "a trusted PNode has drawn other tokens, and nobody else could decide, so nobody was accused"
         elif not result:
             reason = "no trusted PNode of its serving class could compute it"
         data = {
-            "peer": answer.peer,
+            "peer": response.peer,
             "model": served.weights.name,
             "result": result or UNAUDITED,
-            "auditors": [one.receipt.peer for one in found],
+            "auditors": [each.receipt.peer for each in results],
             "reason": reason,
             "evidence": evidence,
         }
         self._effects.emit("answer_audited", None, data)
 
     def _accuse(
-        self, answer: ResponseReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: Weights
+        self, response: ResponseReceipt, signed: m.Signed, others: tuple[m.Signed, ...], weights: ModelVersion
     ) -> Sha256:
         """Quarantine the PNode. Returns the id of the evidence."""
         states = weights.manifest.states
@@ -144,8 +144,8 @@ class AnswerAudits:
         size_bytes = sum(state.size_bytes for state in states.values())
         evidence = self._auditors.archive.keep_answer(wrong, weights.owner.id, size_bytes)
         work = SettledWork(
-            peer=answer.peer,
-            session=SessionId(f"{SERVING}{answer.id[:32]}"),
+            peer=response.peer,
+            session=SessionId(f"{SERVING}{response.id[:32]}"),
             instance=Instance(0),
             first=1,
             last=1,
@@ -159,8 +159,8 @@ class AnswerAudits:
 
     # --- auditors -------------------------------------------------------------------------------------------
 
-    async def _find(
-        self, answer: ResponseReceipt, served: Served, asked: Sequence[PeerId], *, disputed: bool
+    async def _find_auditor(
+        self, response: ResponseReceipt, served: ReplicaSet, asked: Sequence[PeerId], *, disputed: bool
     ) -> PeerId | None:
         """Wait for a PNode that has the model and computes no other audit. The first one is trusted. In a dispute it can be anybody, but of
         another operator than those before."""
@@ -171,22 +171,22 @@ class AnswerAudits:
 
         def suits(peer: PeerId, node: Node) -> bool:
             trusted = node.operator not in operators if node.operator else disputed
-            able = not answer.min_tokens or MIN_TOKENS in node.capabilities.features
+            able = not response.min_tokens or MIN_TOKENS in node.capabilities.features
             return trusted and able and node.available and peer not in asked and peer not in nodes.distrusted
 
         end, loading = Instant(effects.awake + effects.limits.auditor_patience_s), False
         while True:
             suitable = [peer for peer, node in nodes.items() if suits(peer, node)]
-            having = [peer for peer in suitable if _has(nodes[peer], answer)]
+            having = [peer for peer in suitable if _serves(nodes[peer], response)]
             if free := [peer for peer in having if peer not in self._asked]:
                 return min(free, key=lambda peer: (not nodes[peer].operator, peer))
             if effects.reached(end):
                 return None
-            if not having and not loading and self._models.served(answer.serving) is served:
+            if not having and not loading and self._models.served(response.serving) is served:
                 loading = served.load_another(suitable)
             await effects.pause(effects.limits.heartbeat_interval_s)
 
-    def _draw_again(self, auditor: PeerId, receipt: bytes) -> Asked[m.AnswerAudited | None]:
+    def _resample(self, auditor: PeerId, receipt: bytes) -> Asked[m.AnswerAudited | None]:
         """``None`` = it is silent."""
 
         def ask(then: Callable[[m.AnswerAudited | None], None]) -> None:
@@ -201,7 +201,9 @@ class AnswerAudits:
 
         return Asked(ask)
 
-    def _read(self, answer: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None) -> _Found | None:
+    def _check_reply(
+        self, response: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None
+    ) -> _Resampled | None:
         """``None`` = the auditor has not computed this answer."""
         if reply is None or not reply.receipt:
             return None
@@ -211,14 +213,14 @@ class AnswerAudits:
             receipt.check(signed, self._effects.verify)
         except ProtocolError:
             return None
-        same = receipt.serving_class == answer.serving_class and len(receipt.tokens) == len(answer.tokens)
-        belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, answer.id, answer.vocabulary)
-        return _Found(receipt=receipt, signed=signed) if same and belongs else None
+        same = receipt.serving_class == response.serving_class and len(receipt.tokens) == len(response.tokens)
+        belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, response.id, response.vocabulary)
+        return _Resampled(receipt=receipt, signed=signed) if same and belongs else None
 
 
-def _has(node: Node, answer: ResponseReceipt) -> bool:
+def _serves(node: Node, response: ResponseReceipt) -> bool:
     """Whether it has the model, and draws the same tokens."""
     return any(
-        (state.serving, state.serving_class, state.state) == (answer.serving, answer.serving_class, "ready")
+        (state.serving, state.serving_class, state.state) == (response.serving, response.serving_class, "ready")
         for state in node.servings
     )

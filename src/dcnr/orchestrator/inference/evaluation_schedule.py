@@ -1,4 +1,4 @@
-"""Decides when the loss on held-out rows is computed: only for commits, and one at a time."""
+"""Decides when a training session is evaluated on held-out examples: only at committed checkpoints, and one at a time."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dcnr.session.log import Base, Entry
 from dcnr.session.recipe import Recipe
 
 OnEvaluated = Callable[[Evaluated | str], None]
-"""Gets the result, or the reason why there is none."""
+"""Callback for an evaluation's result, or for the reason why there is none."""
 
 
 def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
@@ -24,7 +24,7 @@ def results_in(entry: bytes) -> dict[int, Mapping[str, Any]]:
 
 
 class EvaluationSchedule:
-    """``compute`` gets a commit, the largest number of rows, and a callback. ``emit`` gets the result, then ``over`` is called."""
+    """Schedules a session's evaluations. ``compute`` starts one (checkpoint, most examples, callback); ``emit``, then ``over`` follow it."""
 
     def __init__(
         self,
@@ -41,10 +41,10 @@ class EvaluationSchedule:
         self._over = over
         self._next = recipe().eval_every
         self._last: Base | None = None
-        """The commit of the last step, while it waits for an earlier evaluation. No later one could be evaluated in its place."""
+        """The final checkpoint, while it waits for an earlier evaluation. Unlike others it cannot be skipped in favor of a later one."""
         self.newest: Mapping[str, Any] = {}
         self.results: dict[int, Mapping[str, Any]] = {}
-        """The data of every evaluation by this owner, by step."""
+        """The result of every evaluation by this owner, by step."""
         self._unlogged: list[Mapping[str, Any]] = []
 
     def logged(self) -> dict[str, Any]:
@@ -55,13 +55,13 @@ class EvaluationSchedule:
         return {"validation": self.newest, **({"earlier_validations": earlier} if earlier else {})}
 
     def resume_after(self, step: int) -> None:
-        """A previous owner has evaluated everything up to the commit of ``step``."""
+        """Schedules the next evaluation after ``step``, up to which everything was evaluated, for example by a previous owner."""
         every = self._recipe().eval_every
         if every:
             self._next = (step // every + 1) * every
 
     def evaluate_if_due(self, base: Base) -> None:
-        """Called for each commit."""
+        """Evaluates a newly committed checkpoint if that is due and no other evaluation is running."""
         recipe = self._recipe()
         due = recipe.eval_every > 0 and (base.step >= self._next or base.step == recipe.steps)
         if self.busy and base.step == recipe.steps:
@@ -71,12 +71,12 @@ class EvaluationSchedule:
         self.resume_after(base.step)
         self.busy = True
 
-        def evaluated(found: Evaluated | str) -> None:
+        def evaluated(result: Evaluated | str) -> None:
             self.busy = False
-            if isinstance(found, Evaluated):
-                self.newest = self.results[found.step] = found.data()
+            if isinstance(result, Evaluated):
+                self.newest = self.results[result.step] = result.data()
                 self._unlogged.append(self.newest)
-                self._emit(found)
+                self._emit(result)
             last, self._last = self._last, None
             if last is not None:
                 self.evaluate_if_due(last)

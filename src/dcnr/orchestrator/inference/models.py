@@ -1,6 +1,7 @@
-"""What clients want answers from: a name stands for weights, which change when a release is promoted or a session goes on.
+"""Maps the model names that clients subscribe to onto replica sets, and rolls them over to new weights.
 
-New weights are loaded beside the old ones, which answer until then. While nobody follows a name, nothing is done for it.
+A name's weights change when a release is promoted or a session has a newer checkpoint. New weights are loaded beside the old ones, which
+serve until then. A name without subscribers causes no work.
 """
 
 from __future__ import annotations
@@ -15,99 +16,104 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replicas import Replica, Served, Weights
+from dcnr.orchestrator.inference.replicas import ModelVersion, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
-Find = Callable[[str, str], Flow[Weights]]
-"""Gets a name and a precision, and finds the newest weights. Raises :class:`DCNRError`."""
+FindVersion = Callable[[str, str], Flow[ModelVersion]]
+"""Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
 PRECISIONS = ("fp16", "float32")
 _View = tuple[Any, ...]
-"""What a client was told, as far as a change matters. It begins with the id of the weights."""
+"""The parts of an update whose change a client must hear of. The first is the id of the model version."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Followed:
-    """A name, and who follows it."""
+class _Subscription:
+    """A model name that clients subscribe to, with the replicas that serve it."""
 
     name: str
     precision: str
-    served: Served
-    next: Served | None = None
-    """Newer weights, until a PNode has loaded them."""
+    served: ReplicaSet
+    next: ReplicaSet | None = None
+    """The replica set of newer weights, until it can take over."""
     renewed_at: Instant
     followers: dict[int, _View | None] = field(default_factory=dict)
-    """Requests, with what they were told last."""
+    """The subscribers' request ids, each with the last update that it was sent."""
 
 
 class ServedModels:
-    """See the module's docstring."""
+    """The models that an orchestrator has replicas of, and the clients that subscribe to them."""
 
     def __init__(self, effects: Effects) -> None:
         self._effects = effects
-        self._followed: dict[tuple[str, str], _Followed] = {}
-        self._served: dict[str, Served] = {}
-        """By id. Several names may mean the same release or checkpoint."""
-        self._looking = False
-        """Whether the next regular look is due soon."""
-        self._coming: set[int] = set()
-        """Requests whose weights are being looked for."""
+        self._subscriptions: dict[tuple[str, str], _Subscription] = {}
+        self._served: dict[str, ReplicaSet] = {}
+        """Replica sets by the id of their model version. Several names may mean the same release or checkpoint."""
+        self._timer_set = False
+        """Whether the next regular :meth:`reconcile` is scheduled."""
+        self._resolving: set[int] = set()
+        """Ids of the requests whose model name is being resolved."""
 
     # --- clients --------------------------------------------------------------------------------------------
 
-    async def follow(self, request: int, message: m.FollowReplicas, find: Find) -> None:
-        """Tell a client who answers, now and after every change. Raises the errors of ``find``, and :class:`UsageError`."""
+    async def follow(self, request: int, message: m.FollowReplicas, find: FindVersion) -> None:
+        """Streams a model's replicas to a client, now and after every change. Raises the errors of ``find``, and :class:`UsageError`."""
         precision = message.precision or PRECISIONS[0]
         if precision not in PRECISIONS:
             raise UsageError(
                 f"precision: expected {' or '.join(PRECISIONS)}, found {precision!r}", argument="precision"
             )
         key = message.target, precision
-        if key not in self._followed:
-            self._coming.add(request)
+        if key not in self._subscriptions:
+            self._resolving.add(request)
             try:
                 weights = await find(*key)
             finally:
-                there = request in self._coming
-                self._coming.discard(request)
-            if not there:
+                connected = request in self._resolving
+                self._resolving.discard(request)
+            if not connected:
                 return
-            if key not in self._followed:
-                self._followed[key] = followed = _Followed(
-                    name=message.target, precision=precision, served=self._of(weights), renewed_at=self._effects.now
+            if key not in self._subscriptions:
+                self._subscriptions[key] = subscription = _Subscription(
+                    name=message.target,
+                    precision=precision,
+                    served=self._replica_set(weights),
+                    renewed_at=self._effects.now,
                 )
-                self._effects.flows.start(self._renew(followed, find))
-        followed = self._followed[key]
-        followed.followers[request] = None
-        followed.served.avoid(message.avoid)
-        if self._looking:
-            self.look()
+                self._effects.flows.start(self._renew(subscription, find))
+        subscription = self._subscriptions[key]
+        subscription.followers[request] = None
+        subscription.served.avoid(message.avoid)
+        if self._timer_set:
+            self.reconcile()
         else:
-            self._look_again()
+            self._reconcile_regularly()
 
     def gone(self, request: int) -> None:
-        """A client has closed its stream."""
-        self._coming.discard(request)
-        for key, followed in list(self._followed.items()):
-            if followed.followers.pop(request, self) is not self and not followed.followers:
-                del self._followed[key]
-                self._forget_unused(Served.let_go)
+        """Unsubscribes a client that has closed its stream."""
+        self._resolving.discard(request)
+        for key, subscription in list(self._subscriptions.items()):
+            if subscription.followers.pop(request, self) is not self and not subscription.followers:
+                del self._subscriptions[key]
+                self._forget_unused(ReplicaSet.release)
 
     def answers_with(self, release: str) -> bool:
-        """Whether clients get answers from the release with this id, or will."""
-        found = [served.weights for served in self._served.values()]
-        return any(one.released and one.release is not None and one.release.id == release for one in found)
+        """Whether the release with this id is served, or about to be."""
+        versions = [served.weights for served in self._served.values()]
+        return any(one.released and one.release is not None and one.release.id == release for one in versions)
 
-    def served(self, id: str) -> Served | None:
-        """What clients get answers from, by the id of its weights."""
+    def served(self, id: str) -> ReplicaSet | None:
+        """The replica set of the model version with this id."""
         return self._served.get(id)
 
-    def _of(self, weights: Weights) -> Served:
+    def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
-            self._served[weights.id] = Served(effects=self._effects, weights=weights)
+            self._served[weights.id] = ReplicaSet(effects=self._effects, weights=weights)
         return self._served[weights.id]
 
-    def _forget_unused(self, leave: Callable[[Served], None]) -> None:
-        used = {one for followed in self._followed.values() for one in (followed.served, followed.next)}
+    def _forget_unused(self, leave: Callable[[ReplicaSet], None]) -> None:
+        used = {
+            one for subscription in self._subscriptions.values() for one in (subscription.served, subscription.next)
+        }
         for id, served in list(self._served.items()):
             if served not in used:
                 del self._served[id]
@@ -115,66 +121,66 @@ class ServedModels:
 
     # --- new weights ----------------------------------------------------------------------------------------
 
-    async def _renew(self, followed: _Followed, find: Find) -> None:
-        """Look for newer weights for as long as somebody follows the name."""
+    async def _renew(self, subscription: _Subscription, find: FindVersion) -> None:
+        """Polls for newer weights for as long as the name has subscribers."""
         limits = self._effects.limits
         while True:
             await self._effects.pause(limits.serving_poll_s)
-            if self._followed.get((followed.name, followed.precision)) is not followed:
+            if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
-            newest = followed.next or followed.served
+            newest = subscription.next or subscription.served
             rest_s = 0.0 if newest.weights.released or newest.failing else limits.serving_renewal_s
-            if self._effects.now - followed.renewed_at < rest_s:
+            if self._effects.now - subscription.renewed_at < rest_s:
                 continue
             try:
-                weights = await find(followed.name, followed.precision)
+                weights = await find(subscription.name, subscription.precision)
             except UnknownName as error:
-                self._end(followed, error)
+                self._end(subscription, error)
                 return
             except DCNRError:
-                continue  # What is there can still be used.
-            followed.renewed_at = self._effects.now
-            if followed.followers and weights.id != newest.weights.id:
-                followed.next = None if weights.id == followed.served.weights.id else self._of(weights)
-                self._forget_unused(Served.end)
-                self.look()
+                continue  # The current weights can still be served.
+            subscription.renewed_at = self._effects.now
+            if subscription.followers and weights.id != newest.weights.id:
+                subscription.next = None if weights.id == subscription.served.weights.id else self._replica_set(weights)
+                self._forget_unused(ReplicaSet.end)
+                self.reconcile()
 
-    def _end(self, followed: _Followed, error: DCNRError) -> None:
-        """The name means nothing any more."""
-        self._followed.pop((followed.name, followed.precision), None)
-        for request in followed.followers:
+    def _end(self, subscription: _Subscription, error: DCNRError) -> None:
+        """Ends the subscriptions to a name that no longer exists."""
+        self._subscriptions.pop((subscription.name, subscription.precision), None)
+        for request in subscription.followers:
             self._effects.refuse(request, error)
-        self._forget_unused(Served.end)
+        self._forget_unused(ReplicaSet.end)
 
-    # --- what happens ---------------------------------------------------------------------------------------
+    # --- reconciling ----------------------------------------------------------------------------------------
 
-    def look(self) -> None:
-        """Decide again, and tell the clients what has changed. Called after every event that cannot wait for the next regular look."""
-        for followed in self._followed.values():
-            if followed.next is not None:
-                followed.next.awaited = followed.served.load
+    def reconcile(self) -> None:
+        """Reconciles all replica sets, and sends changes to subscribers. Runs regularly, and after every event that cannot wait."""
+        for subscription in self._subscriptions.values():
+            if subscription.next is not None:
+                subscription.next.inherited_load = subscription.served.load
         for served in list(self._served.values()):
-            served.look()
-        for followed in self._followed.values():
-            coming = followed.next
-            # Without room for both, the old weights have to go first, when nobody waits for an answer. They stay if the new ones cannot be
+            served.reconcile()
+        for subscription in self._subscriptions.values():
+            newer = subscription.next
+            # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be
             # loaded for another reason.
-            if coming is not None and (
-                coming.sufficient or (not coming.replicas and not coming.failing and not followed.served.load)
+            if newer is not None and (
+                newer.sufficient or (not newer.replicas and not newer.failing and not subscription.served.load)
             ):
-                coming.awaited = 0
-                followed.served, followed.next = coming, None
-                self._forget_unused(Served.end)
-            self._tell(followed)
+                newer.inherited_load = 0
+                subscription.served, subscription.next = newer, None
+                self._forget_unused(ReplicaSet.end)
+            self._notify(subscription)
 
-    def _look_again(self) -> None:
-        self._looking = bool(self._followed)
-        if self._looking:
-            self.look()
-            self._effects.after(self._effects.limits.heartbeat_interval_s, self._look_again)
+    def _reconcile_regularly(self) -> None:
+        self._timer_set = bool(self._subscriptions)
+        if self._timer_set:
+            self.reconcile()
+            self._effects.after(self._effects.limits.heartbeat_interval_s, self._reconcile_regularly)
 
-    def _tell(self, followed: _Followed) -> None:
-        served = followed.served
+    def _notify(self, subscription: _Subscription) -> None:
+        served = subscription.served
         known = (self._replica(served, peer, replica) for peer, replica in served.replicas.items())
         replicas = tuple(replica for replica in known if replica.state != "ending")
         reason = (
@@ -184,15 +190,15 @@ class ServedModels:
         )
         distrusted = tuple(self._effects.nodes.distrusted)
         view = served.weights.id, reason, tuple(map(_coarse, replicas)), distrusted
-        for request, told in followed.followers.items():
-            if told == view:
+        for request, sent in subscription.followers.items():
+            if sent == view:
                 continue
-            anew = told is None or told[0] != view[0]
-            followed.followers[request] = view
-            message = _message(followed.name, served.weights, replicas, reason, anew)
+            new_weights = sent is None or sent[0] != view[0]
+            subscription.followers[request] = view
+            message = _message(subscription.name, served.weights, replicas, reason, new_weights)
             self._effects.respond(request, replace(message, distrusted=distrusted), last=False)
 
-    def _replica(self, served: Served, peer: PeerId, replica: Replica) -> m.Replica:
+    def _replica(self, served: ReplicaSet, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
         offered = [self._effects.nodes[host].capabilities.features for host in replica.hosts]
         return m.Replica(
@@ -213,7 +219,7 @@ class ServedModels:
 
 
 def _coarse(replica: m.Replica) -> _View:
-    """What a client must know at once. Numbers of answers change all the time."""
+    """The fields of a replica whose change a client must hear of at once. Request counts are left out: they change all the time."""
     return (
         replica.peer,
         replica.addresses,
@@ -224,8 +230,10 @@ def _coarse(replica: m.Replica) -> _View:
     )
 
 
-def _message(name: str, weights: Weights, replicas: tuple[m.Replica, ...], reason: str, anew: bool) -> m.Replicas:
-    """``anew``: also what only changes with the weights."""
+def _message(
+    name: str, weights: ModelVersion, replicas: tuple[m.Replica, ...], reason: str, new_weights: bool
+) -> m.Replicas:
+    """Builds the update for subscribers. ``new_weights``: include the definition and the release, which only change with the weights."""
     release = weights.release
     return m.Replicas(
         target=name,
@@ -235,8 +243,8 @@ def _message(name: str, weights: Weights, replicas: tuple[m.Replica, ...], reaso
         network=weights.owner.written.id,
         tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
         context=weights.context,
-        definition=weights.definition if anew else b"",
-        description=release.to_bytes() if release is not None and anew else b"",
+        definition=weights.definition if new_weights else b"",
+        description=release.to_bytes() if release is not None and new_weights else b"",
         replicas=replicas,
         reason=reason,
     )

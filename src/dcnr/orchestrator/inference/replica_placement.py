@@ -14,17 +14,17 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.recipe import ANSWERS
 
-ANSWER_TOKENS: Final = 100
+TYPICAL_TOKENS: Final = 100
 """Tokens of a usual answer. Its duration, with the time until the first token, decides between PNodes."""
 _TOKEN_BYTES: Final = 200
 """Of a token that is sent, with all that belongs to a message."""
-_SHARE: Final = 0.1
+_DECODE_EFFICIENCY: Final = 0.1
 """Assumed until a PNode has measured a speed: the part of its GFLOP/s that single tokens use, of which each reads all weights. It is the same
 for all PNodes, so it only weighs their speed against their latency."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Need:
+class ReplicaNeeds:
     """What a model needs on its PNode."""
 
     serving: str
@@ -38,22 +38,27 @@ class Need:
     node_types: frozenset[str]
 
 
-def speeds(need: Need, effects: Effects) -> Callable[[Node], float]:
+def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
     """Gives the tokens/s of one answer at a PNode: measured, or estimated from what others make of their speed."""
     known = [
         node.speeds[need.model] / node.capabilities.gflops
         for node in effects.nodes.values()
         if need.model in node.speeds
     ]
-    per_gflops = max(known, default=_SHARE * 1e9 / max(need.flops, 1))
+    per_gflops = max(known, default=_DECODE_EFFICIENCY * 1e9 / max(need.flops, 1))
     return lambda node: node.speeds.get(need.model) or per_gflops * node.capabilities.gflops
 
 
-def choose(
-    need: Need, effects: Effects, without: Collection[PeerId], failed: Mapping[PeerId, str], *, certified: bool = True
+def choose_pnode(
+    need: ReplicaNeeds,
+    effects: Effects,
+    without: Collection[PeerId],
+    failed: Mapping[PeerId, str],
+    *,
+    trusted: bool = True,
 ) -> Node | str:
     """The best PNode, or why there is none. ``without``: PNodes that answer already, or that a client cannot reach. ``failed``: why
-    others could not do it a moment ago. ``certified``: see :func:`unfit`."""
+    others could not do it a moment ago. ``trusted``: see :func:`unfit`."""
     obstacles: dict[str, int] = {}
     speed = speeds(need, effects)
     fit: list[tuple[tuple[bool, bool, float, PeerId], Node]] = []
@@ -62,15 +67,15 @@ def choose(
             continue
         if (
             obstacle := failed.get(peer)
-            or unfit(need, effects, node, certified=certified)
-            or _full(need, effects, node)
+            or unfit(need, effects, node, trusted=trusted)
+            or _no_memory(need, effects, node)
         ):
             obstacles[obstacle] = obstacles.get(obstacle, 0) + 1
             continue
-        there = any(state.serving == need.serving for state in node.servings)
-        sending_s = effects.nodes.upload_s(peer, ANSWER_TOKENS * _TOKEN_BYTES)
-        seconds = max(ANSWER_TOKENS / speed(node), sending_s) + node.latency_s
-        fit.append(((effects.nodes.on_probation(peer), not there, seconds, peer), node))
+        loaded = any(state.serving == need.serving for state in node.servings)
+        sending_s = effects.nodes.upload_s(peer, TYPICAL_TOKENS * _TOKEN_BYTES)
+        seconds = max(TYPICAL_TOKENS / speed(node), sending_s) + node.latency_s
+        fit.append(((effects.nodes.on_probation(peer), not loaded, seconds, peer), node))
     if fit:
         return min(fit, key=lambda one: one[0])[1]
     if not obstacles:
@@ -78,8 +83,8 @@ def choose(
     return "; ".join(f"{count} PNode{'s' * (count > 1)}: {obstacle}" for obstacle, count in sorted(obstacles.items()))
 
 
-def unfit(need: Need, effects: Effects, node: Node, *, certified: bool = True) -> str:
-    """Why a PNode cannot answer, whatever it has done before, and however much memory it has; '' = it can. ``certified``: it must be by an
+def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = True) -> str:
+    """Why a PNode cannot answer, whatever it has done before, and however much memory it has; '' = it can. ``trusted``: it must be by an
     operator, if there is a community."""
     if node.leaving:
         return "paused, drained or about to end"
@@ -88,20 +93,20 @@ def unfit(need: Need, effects: Effects, node: Node, *, certified: bool = True) -
     if node.descriptor.peer in effects.nodes.distrusted:
         return "not trusted at the moment, because its results differ from those of others"
     if ANSWERS not in node.capabilities.features:
-        return "too old to answer questions, upgrade it"
+        return "too old to serve models, upgrade it"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:
         return "without the node types of this model, install the version or package that has them"
-    if not trusts(effects, node) and (certified or not node.operator_known):
+    if not trusts(effects, node) and (trusted or not node.operator_known):
         return "not certified by an operator whom the community trusts"
     return ""
 
 
-def _full(need: Need, effects: Effects, node: Node) -> str:
+def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
     if any(state.serving == need.serving and state.state == "ending" for state in node.servings):
-        return "finishing its last answers of this model before it begins again"
+        return "finishing its last requests of this model before it begins again"
     held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
     free = effects.nodes.free_bytes(node, None) + held
     if free < need.size_bytes:
-        return f"less memory than the {mb(need.size_bytes)} that the model needs to answer"
+        return f"less memory than the {mb(need.size_bytes)} that the model needs for inference"
     return ""

@@ -2,7 +2,7 @@
 for each that is lost, paused or much slower than others.
 
 Nothing of this is logged. PNodes end by themselves what no orchestrator asks for any more, and each orchestrator decides alone, but they
-give the same model the same id (:attr:`Weights.id`), so that a PNode loads it once for all of them.
+give the same model the same id (:attr:`ModelVersion.id`), so that a PNode loads it once for all of them.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replica_placement import Need, choose, speeds
-from dcnr.orchestrator.inference.splitting import Line, divide, line_of, states_of
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, choose_pnode, speeds
+from dcnr.orchestrator.inference.splitting import ModelLayout, divide, layout_of, states_of
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
@@ -30,7 +30,7 @@ from dcnr.trust.responses import served_id
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Weights:
+class ModelVersion:
     """What answers are computed with."""
 
     owner: Owner
@@ -55,10 +55,10 @@ class Weights:
         return canonical_json(self.owner.written.definition)
 
     @cached_property
-    def need(self) -> Need:
+    def need(self) -> ReplicaNeeds:
         network = self.owner.served
         size = memory(network, self.precision, self.owner.effects.limits)
-        return Need(
+        return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
             size_bytes=size.fixed + size.least,
@@ -67,8 +67,8 @@ class Weights:
         )
 
     @cached_property
-    def line(self) -> Line:
-        return line_of(self.owner.served, self.precision)
+    def layout(self) -> ModelLayout:
+        return layout_of(self.owner.served, self.precision)
 
     @property
     def context(self) -> int:
@@ -108,21 +108,21 @@ class Replica:
         return 0 if self.state is None else self.state.open + self.state.waiting
 
 
-def _room(replicas: Iterable[Replica]) -> int:
+def _capacity(replicas: Iterable[Replica]) -> int:
     """Answers that they can write at once."""
     return sum(replica.state.slots for replica in replicas if replica.state)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Served:
-    """A model with certain weights, and its replicas. :meth:`look` decides everything; it is called whenever something may have changed."""
+class ReplicaSet:
+    """A model with certain weights, and its replicas. :meth:`reconcile` decides everything; it is called whenever something may have changed."""
 
     effects: Effects
-    weights: Weights
+    weights: ModelVersion
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     reason: str = ""
     """Why there is no replica."""
-    awaited: int = 0
+    inherited_load: int = 0
     """Answers that older weights are writing. There must be room for as many before these take their place."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes that could not do it, until when they are not asked again, and why."""
@@ -147,7 +147,7 @@ class Served:
         ready = [replica for replica in self.replicas.values() if replica.ready]
         begun = [replica.begun_at for replica in self.replicas.values() if not replica.ready]
         growing = any(self.effects.now - at < self.effects.limits.serving_retry_s for at in begun)
-        return bool(ready) and (_room(ready) >= self.awaited or not growing)
+        return bool(ready) and (_capacity(ready) >= self.inherited_load or not growing)
 
     @property
     def load(self) -> int:
@@ -164,7 +164,7 @@ class Served:
             if peer in self.effects.nodes:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Nobody needs the model here. Its PNodes keep it for a while, so that the next question finds it."""
         self.weights.owner.commits.held.remove(self.weights.step)
 
@@ -172,13 +172,13 @@ class Served:
         """Other weights have taken its place. What was begun is answered to the end."""
         for peer in list(self.replicas):
             self._dismiss(peer, "newer weights are ready")
-        self.let_go()
+        self.release()
 
     # --- decisions ------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         for peer in list(self.replicas):
-            self._check(peer)
+            self._refresh(peer)
         now, nodes = self.effects.now, self.effects.nodes
         self._avoided = {peer: until for peer, until in self._avoided.items() if until > now}
         staying = {
@@ -195,22 +195,22 @@ class Served:
         if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
             return
         waiting = all(replica.state and replica.state.waiting for replica in ready.values())
-        if waiting or _room(ready.values()) < self.awaited:
+        if waiting or _capacity(ready.values()) < self.inherited_load:
             if now >= self._search_at:
-                found = self._best()
-                self.reason = found if isinstance(found, str) else ""
-                if not isinstance(found, str):
-                    self._add(found)
+                candidate = self._best()
+                self.reason = candidate if isinstance(candidate, str) else ""
+                if not isinstance(candidate, str):
+                    self._add(candidate)
                 # A search looks at every PNode, of which there may be thousands.
                 self._search_at = Instant(now + len(nodes) // 100 * 0.1)
         elif now - self._compared_at >= self.effects.limits.rebalance_every_s:
             self._compared_at = now
-            self._compare(ready)
+            self._rebalance(ready)
 
     def _leaves(self, peer: PeerId) -> bool:
         return any(self.effects.nodes[host].leaving for host in self.replicas[peer].hosts)
 
-    def _check(self, peer: PeerId) -> None:
+    def _refresh(self, peer: PeerId) -> None:
         """Take what the PNode has reported, and tell it again what is wanted."""
         effects, replica = self.effects, self.replicas[peer]
         states: list[m.ServingState | None] = []
@@ -246,37 +246,37 @@ class Served:
             replica.state = replace(first, serving_class="+".join(classes))
         pause_s = effects.limits.resend_after_s if None in states else effects.limits.serving_ttl_s / 3
         if effects.now - replica.asked_at >= pause_s and not self._leaves(peer):
-            self._ask(replica)
+            self._send_serve(replica)
 
-    def _compare(self, ready: dict[PeerId, Replica]) -> None:
+    def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
         """Load the model on a PNode that is much faster, or of another machine than all others; or end the slowest replica that was not needed
         for a while."""
         effects, need = self.effects, self.weights.need
         speed = speeds(need, effects)
-        certified = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
-        order = sorted(ready, key=lambda peer: (peer not in certified, -speed(effects.nodes[peer]), peer))
+        trusted = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
+        order = sorted(ready, key=lambda peer: (peer not in trusted, -speed(effects.nodes[peer]), peer))
         beside = effects.nodes.beside(order[0])
         # To load a model can take a minute, for which all answers would wait if the only machine with it were lost.
-        spare = next((peer for peer in order if peer in certified and peer not in beside), None)
+        spare = next((peer for peer in order if peer in trusted and peer not in beside), None)
         extra = [peer for peer in order[1:] if peer != spare]
-        room = _room(replica for peer, replica in ready.items() if peer not in extra[-1:])
+        room = _capacity(replica for peer, replica in ready.items() if peer not in extra[-1:])
         if not extra or sum(replica.load for replica in ready.values()) > room:
             self._needed_at = effects.now
         elif effects.now - self._needed_at >= effects.limits.serving_ttl_s:
             self._dismiss(extra[-1], "the others are enough")
             return
-        found = self._best()
-        least = effects.limits.serving_gain * speed(effects.nodes[order[0]]) if certified else 0.0
-        if isinstance(found, Node) and trusts(effects, found) and speed(found) > least:
-            self._add(found)
+        candidate = self._best()
+        least = effects.limits.serving_gain * speed(effects.nodes[order[0]]) if trusted else 0.0
+        if isinstance(candidate, Node) and trusts(effects, candidate) and speed(candidate) > least:
+            self._add(candidate)
         elif spare is None:
             # Half of its memory stays free for training.
             twice = replace(need, size_bytes=2 * need.size_bytes)
-            found = choose(twice, effects, {*self.replicas, *self._avoided, *beside}, self._reasons())
-            if isinstance(found, Node):
-                self._add(found)
+            candidate = choose_pnode(twice, effects, {*self.replicas, *self._avoided, *beside}, self._recent_failures())
+            if isinstance(candidate, Node):
+                self._add(candidate)
 
-    def _reasons(self) -> dict[PeerId, str]:
+    def _recent_failures(self) -> dict[PeerId, str]:
         """Why PNodes could not do it a moment ago."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
         return {peer: why for peer, (_, why) in self._failed.items()}
@@ -285,35 +285,39 @@ class Served:
         """Let one of these PNodes load the model for an audit, because none of them has it. It is ended later like others that are not needed.
         ``False`` = none can."""
         without = {*self.replicas, *(peer for peer in self.effects.nodes if peer not in suitable)}
-        found = choose(self.weights.need, self.effects, without, {}, certified=False)
-        if isinstance(found, Node):
-            self._add(found)
-        return isinstance(found, Node)
+        candidate = choose_pnode(self.weights.need, self.effects, without, {}, trusted=False)
+        if isinstance(candidate, Node):
+            self._add(candidate)
+        return isinstance(candidate, Node)
 
     def _best(self) -> Node | tuple[m.ModelPart, ...] | str:
         """Of the PNodes that are no replicas; if there is no replica, also several that can do it together. Where certified ones do not
         suffice, it is another one."""
-        weights, failed = self.weights, self._reasons()
-        found = choose(weights.need, self.effects, {*self.replicas, *self._avoided}, failed)
-        if isinstance(found, str) and self._avoided and not self.replicas:
-            found = choose(weights.need, self.effects, (), failed)  # Other clients may reach it.
+        weights, failed = self.weights, self._recent_failures()
+        candidate = choose_pnode(weights.need, self.effects, {*self.replicas, *self._avoided}, failed)
+        if isinstance(candidate, str) and self._avoided and not self.replicas:
+            candidate = choose_pnode(weights.need, self.effects, (), failed)  # Other clients may reach it.
         parts = (
-            () if self.replicas or isinstance(found, Node) else divide(weights.line, weights.need, self.effects, failed)
+            ()
+            if self.replicas or isinstance(candidate, Node)
+            else divide(weights.layout, weights.need, self.effects, failed)
         )
         if parts:
             return parts
-        if isinstance(found, str) and self.effects.community is not None:
-            found = choose(weights.need, self.effects, {*self.replicas, *self._avoided}, failed, certified=False)
-        return found
+        if isinstance(candidate, str) and self.effects.community is not None:
+            candidate = choose_pnode(
+                weights.need, self.effects, {*self.replicas, *self._avoided}, failed, trusted=False
+            )
+        return candidate
 
-    def _add(self, found: Node | tuple[m.ModelPart, ...]) -> None:
+    def _add(self, candidate: Node | tuple[m.ModelPart, ...]) -> None:
         effects = self.effects
         parts: tuple[m.ModelPart, ...] = ()
-        if isinstance(found, Node):
-            serving, hosts = self.weights.id, {found.descriptor.peer: found.descriptor.incarnation}
+        if isinstance(candidate, Node):
+            serving, hosts = self.weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
         else:
             # What such a process has cached fits to the others of the same start only.
-            parts, serving = found, effects.draw_key()
+            parts, serving = candidate, effects.draw_key()
             hosts = {part.host.peer: part.host.incarnation for part in parts}
         peer = next(iter(hosts))
         replica = Replica(
@@ -330,11 +334,11 @@ class Served:
             one.serving == serving and one.state in ("loading", "ready") for one in effects.nodes[peer].servings
         ):
             effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
-        self._ask(replica)
+        self._send_serve(replica)
 
     # --- messages -------------------------------------------------------------------------------------------
 
-    def _ask(self, replica: Replica) -> None:
+    def _send_serve(self, replica: Replica) -> None:
         weights, effects = self.weights, self.effects
         replica.asked_at = effects.now
         token = effects.token(f"objects/{weights.owner.id}/read")
@@ -357,7 +361,7 @@ class Served:
                 vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
                 name=weights.name,
                 parts=replica.parts,
-                positions=weights.line.cached(len(replica.parts), effects.limits) if replica.parts else 0,
+                positions=weights.layout.cached(len(replica.parts), effects.limits) if replica.parts else 0,
             )
             effects.send(host, message)
 

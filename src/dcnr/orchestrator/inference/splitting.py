@@ -1,4 +1,4 @@
-"""Divides a model between few PNodes that are near each other, if none can serve it alone."""
+"""Splits a model into pipeline stages on a few nearby PNodes, if none can serve it alone."""
 
 from __future__ import annotations
 
@@ -14,45 +14,45 @@ from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.replica_placement import Need, speeds, unfit
+from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, speeds, unfit
 from dcnr.protocol import messages as m
 
 _TRIED: Final = 16
-"""PNodes whose neighbours are looked at."""
+"""Number of PNodes, those with most memory, that are tried as the first stage."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Line:
-    """The VNodes of a model in the order in which they compute, and where it can be cut."""
+class ModelLayout:
+    """A model's VNodes in execution order, with their memory and the indexes at which the model can be cut into stages."""
 
     vnodes: tuple[VNodeId, ...]
     cuts: tuple[int, ...]
-    """Places where the fewest tensors cross, and the end."""
+    """Indexes into ``vnodes`` at which the fewest tensors cross, and the end."""
     weights: tuple[int, ...]
-    """Bytes of all VNodes before each place."""
+    """Prefix sums of the VNodes' weights, in bytes."""
     position: tuple[int, ...]
-    """Bytes that these cache for a position."""
+    """Prefix sums of the VNodes' KV cache per token, in bytes."""
     context: int
     row_bytes: int
-    """What goes from one part to the next for each token."""
+    """Bytes of activations per token that go from one stage to the next."""
 
     def cached(self, parts: int, limits: Limits) -> int:
-        """Number of positions that each part caches: a long text for every group of answers. There are as many groups as parts."""
+        """KV cache size of each stage, in tokens: one long sequence for each engine. There are as many engines as stages (``parts``)."""
         return parts * kv_capacity(min(self.context, limits.serving_positions_least))
 
     def size(self, first: int, last: int, cached: int) -> int:
-        """Memory of a part, without what every process needs. It is that of :func:`dcnr.model.inference_memory.memory`."""
+        """Bytes that a stage needs, as in :func:`dcnr.model.inference_memory.memory`, without the overhead of a process."""
         position = self.position[last] - self.position[first]
         return self.weights[last] - self.weights[first] + position * (cached + kv_capacity(self.context))
 
 
-def line_of(network: Network, precision: str) -> Line:
-    """``network``: the form that is served."""
+def layout_of(network: Network, precision: str) -> ModelLayout:
+    """Computes the layout of a model in its serving form."""
     needed = network.upstream([network.results[0].node_id])
     vnodes = tuple(vnode for vnode in network.order if vnode in needed)
     sizes = [serving_bytes(network, precision, (vnode,)) for vnode in vnodes]
-    cuts, row_bytes = _narrow(network, vnodes)
-    return Line(
+    cuts, row_bytes = _narrowest_cuts(network, vnodes)
+    return ModelLayout(
         vnodes=vnodes,
         cuts=cuts,
         row_bytes=row_bytes,
@@ -62,18 +62,18 @@ def line_of(network: Network, precision: str) -> Line:
     )
 
 
-def _narrow(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[int, ...], int]:
-    """See :attr:`Line.cuts` and :attr:`Line.row_bytes`."""
-    place = {vnode: number for number, vnode in enumerate(vnodes)}
+def _narrowest_cuts(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[int, ...], int]:
+    """Returns the indexes at which the fewest tensors cross, and the bytes per token that cross at the first of them."""
+    index = {vnode: number for number, vnode in enumerate(vnodes)}
     last: dict[tuple[VNodeId, int], int] = {}
-    """The last reader of each tensor."""
+    """Index of the last VNode that reads each tensor."""
     for edge in network.definition.edges:
-        if edge.source in place and edge.target in place:
+        if edge.source in index and edge.target in index:
             value = edge.source, edge.source_slot
-            last[value] = max(last.get(value, 0), place[edge.target])
+            last[value] = max(last.get(value, 0), index[edge.target])
     changes = [0] * (len(vnodes) + 1)
     for (vnode, _), reader in last.items():
-        changes[place[vnode] + 1] += 1
+        changes[index[vnode] + 1] += 1
         changes[reader + 1] -= 1
     crossing = list(accumulate(changes))
     fewest = min(crossing[1:-1], default=0)
@@ -81,14 +81,15 @@ def _narrow(network: Network, vnodes: Sequence[VNodeId]) -> tuple[tuple[int, ...
     shapes = (
         network.vnodes[vnode].outputs[slot].shape
         for (vnode, slot), reader in last.items()
-        if cuts and place[vnode] < cuts[0] <= reader
+        if cuts and index[vnode] < cuts[0] <= reader
     )
     return (*cuts, len(vnodes)), sum(4 * math.prod(shape[1:]) for shape in shapes)
 
 
-def divide(line: Line, need: Need, effects: Effects, failed: Mapping[PeerId, str]) -> tuple[m.ModelPart, ...]:
-    """Parts on as few PNodes as possible, those that write a token in the shortest time; () = they have too little memory together.
-    ``failed``: could not do it a moment ago."""
+def divide(
+    layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]
+) -> tuple[m.ModelPart, ...]:
+    """The stages on the fewest PNodes, then with the least time per token; () = too little memory. ``failed``: PNodes to leave out."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
     free = {
         peer: nodes.free_bytes(node, None) - limits.serving_overhead_bytes
@@ -98,56 +99,56 @@ def divide(line: Line, need: Need, effects: Effects, failed: Mapping[PeerId, str
     largest = sorted((peer for peer in free if free[peer] > 0), key=lambda p: (-free[p], -speed(nodes[p]), p))
 
     def near(first: PeerId, count: int) -> tuple[PeerId, ...]:
-        """It and its nearest neighbours, without those that have much less memory than others."""
+        """The PNode ``first`` and its nearest neighbors, without those that have much less memory than others."""
         useful = [peer for peer in largest if peer != first and 2 * free[peer] >= free[largest[count - 1]]]
         return first, *sorted(useful, key=lambda peer: nodes.round_trip_s(first, peer))[: count - 1]
 
     def token_s(hosts: Sequence[PeerId], ends: Sequence[int]) -> float:
-        """Time for a token: all parts compute one after another, and what they compute goes around."""
-        parts = pairwise(line.weights[end] / line.weights[-1] for end in (0, *ends))
+        """Time per token: the stages compute one after another, and activations and tokens travel around the ring."""
+        parts = pairwise(layout.weights[end] / layout.weights[-1] for end in (0, *ends))
         computing_s = sum((last - first) / speed(nodes[p]) for p, (first, last) in zip(hosts, parts, strict=True))
         travelling_s = sum(nodes.round_trip_s(a, b) / 2 for a, b in pairwise((*hosts, hosts[0])))
-        return computing_s + travelling_s + sum(nodes.upload_s(peer, line.row_bytes) for peer in hosts[:-1])
+        return computing_s + travelling_s + sum(nodes.upload_s(peer, layout.row_bytes) for peer in hosts[:-1])
 
     for count in range(2, min(len(largest), limits.parts_most) + 1):
-        cached = line.cached(count, limits)
-        found = []
+        cached = layout.cached(count, limits)
+        options = []
         for hosts in dict.fromkeys((tuple(largest[:count]), *(near(first, count) for first in largest[:_TRIED]))):
             rooms = [free[peer] for peer in hosts]
-            ends = _ends(line, rooms, cached, filled=False) or _ends(line, rooms, cached, filled=True)
+            ends = _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
             if ends:
-                found.append((token_s(hosts, ends), hosts, ends))
-        if found:
-            _, hosts, ends = min(found)
+                options.append((token_s(hosts, ends), hosts, ends))
+        if options:
+            _, hosts, ends = min(options)
             return tuple(
-                m.ModelPart(host=nodes.neighbour(peer), vnodes=line.vnodes[first:last])
+                m.ModelPart(host=nodes.neighbour(peer), vnodes=layout.vnodes[first:last])
                 for peer, first, last in zip(hosts, (0, *ends), ends, strict=False)
             )
     return ()
 
 
-def _ends(line: Line, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:
-    """Where the parts end; [] = they do not fit. Each has the same share of its PNode's room or, if ``filled``, as much as fits."""
+def _stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int, *, filled: bool) -> list[int]:
+    """The end index of each stage; [] = no fit. Each uses the same share of its PNode's memory or, if ``filled``, as much as fits."""
     first, ends = 0, []
-    whole = line.size(0, len(line.vnodes), cached)
+    whole = layout.size(0, len(layout.vnodes), cached)
     for number, share in enumerate(accumulate(size / sum(rooms) for size in rooms)):
         last = number + 1 == len(rooms)
-        cuts = line.cuts[-1:] if last else line.cuts[:-1]
-        fitting = [cut for cut in cuts if cut > first and line.size(first, cut, cached) <= rooms[number]]
+        cuts = layout.cuts[-1:] if last else layout.cuts[:-1]
+        fitting = [cut for cut in cuts if cut > first and layout.size(first, cut, cached) <= rooms[number]]
         if not fitting:
             return []
-        near = _nearest(fitting, lambda cut: line.size(0, cut, cached), share * whole)
+        near = _nearest(fitting, lambda cut: layout.size(0, cut, cached), share * whole)
         first = fitting[-1] if filled else near
         ends.append(first)
     return ends
 
 
-def _nearest(cuts: Sequence[int], size: Callable[[int], int], wanted: float) -> int:
-    return min(cuts, key=lambda cut: abs(size(cut) - wanted))
+def _nearest(cuts: Sequence[int], size: Callable[[int], int], target: float) -> int:
+    return min(cuts, key=lambda cut: abs(size(cut) - target))
 
 
 def states_of(network: Network, part: m.ModelPart, stored: Collection[VNodeId]) -> set[VNodeId]:
-    """Those VNodes of ``stored`` whose weights a part reads: its own, the heads in them, and holders of tied weights."""
+    """The VNodes of ``stored`` whose weights a stage reads: its own, their fused heads, and the holders of tied weights."""
     read = set(part.vnodes)
     for vnode in part.vnodes:
         read.update(network.heads.get(vnode, ()))

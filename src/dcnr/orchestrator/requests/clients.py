@@ -37,7 +37,7 @@ from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import Weights
+from dcnr.orchestrator.inference.replicas import ModelVersion
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -244,7 +244,7 @@ class Clients:
                 raise
             return self._without_session(await self.releases.network(release), release)
 
-    async def _weights_to_serve(self, target: str, precision: str) -> Weights:
+    async def _weights_to_serve(self, target: str, precision: str) -> ModelVersion:
         """Resolves a release, session or model name to the newest weights that inference replicas can load."""
         await self.releases.fresh()
         release = self.releases.named(target)
@@ -267,7 +267,7 @@ class Clients:
         if not readable:
             raise Unavailable(f"session {owner.id} has no readable checkpoint")
         step, manifest = readable[-1]
-        return Weights(
+        return ModelVersion(
             owner=owner,
             step=step,
             manifest=manifest,

@@ -24,13 +24,13 @@ _NOT_NEEDED = "no orchestrator needs it any more"
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Model:
+class _LocalReplica:
     message: m.ServeModel
     reserved_bytes: int
     cache_bytes: int
-    told: Served
+    status: Served
     """How its process is."""
-    needed: dict[PeerId, Instant] = field(default_factory=dict)
+    leases: dict[PeerId, Instant] = field(default_factory=dict)
     """Orchestrators that need it, each until then."""
     tokens: dict[PeerId, tuple[str, ...]] = field(default_factory=dict)
     permitted: Permit | None = None
@@ -46,10 +46,10 @@ class _Model:
 
     @property
     def failed(self) -> bool:
-        return self.told.state == "failed"
+        return self.status.state == "failed"
 
 
-class Servings:
+class LocalReplicas:
     """``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
 
     def __init__(
@@ -64,7 +64,7 @@ class Servings:
     ) -> None:
         self._peer, self._links, self._restarted = peer, links, restarted
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
-        self._models: dict[str, _Model] = {}
+        self._models: dict[str, _LocalReplica] = {}
 
     @property
     def compute(self) -> bool:
@@ -77,25 +77,25 @@ class Servings:
 
     def neighbours(self) -> set[PeerId]:
         """PNodes to which parts of models here send what they compute."""
-        found = set()
+        peers = set()
         for model in self._models.values():
             hosts = [part.host.peer for part in model.message.parts]
             if hosts and not model.failed:
-                found.add(hosts[(hosts.index(self._peer) + 1) % len(hosts)])
-        return found
+                peers.add(hosts[(hosts.index(self._peer) + 1) % len(hosts)])
+        return peers
 
     def states(self) -> tuple[m.ServingState, ...]:
         return tuple(
             m.ServingState(
                 serving=serving,
-                state="ending" if model.ending and not model.failed else model.told.state,
-                progress=model.told.progress,
-                reason=model.ending or model.told.reason,
-                serving_class=model.told.serving_class,
-                tokens_per_s=model.told.tokens_per_s,
-                open=model.told.open,
-                waiting=model.told.waiting,
-                slots=model.told.slots,
+                state="ending" if model.ending and not model.failed else model.status.state,
+                progress=model.status.progress,
+                reason=model.ending or model.status.reason,
+                serving_class=model.status.serving_class,
+                tokens_per_s=model.status.tokens_per_s,
+                open=model.status.open,
+                waiting=model.status.waiting,
+                slots=model.status.slots,
                 reserved_bytes=model.reserved_bytes,
                 name=model.message.name,
             )
@@ -107,7 +107,7 @@ class Servings:
         speeds = (model.tokens_per_s for model in self._models.values())
         return tuple(replace(state, tokens_per_s=speed) for state, speed in zip(self.states(), speeds, strict=True))
 
-    # --- what orchestrators say ----------------------------------------------------------------------------------
+    # --- orchestrators' messages ---------------------------------------------------------------------------------
 
     def serve(self, now: Instant, peer: PeerId, message: m.ServeModel, away: str) -> None:
         """``away``: why this PNode takes nothing new; '' = it does."""
@@ -115,26 +115,26 @@ class Servings:
         if model is None:
             if away:
                 return  # The orchestrators know it.
-            model = self._models[message.serving] = self._take(peer, message)
+            model = self._models[message.serving] = self._admit(peer, message)
             for part in message.parts:
                 if part.host.peer != self._peer:
                     self._links.know(part.host)
             self._announce()
         elif not model.failed:
             model.message = message
-        if peer == model.source and model.told.state == "loading":
+        if peer == model.source and model.status.state == "loading":
             model.read = next((state.token for state in message.states), "")
-        model.needed[peer] = Instant(now + message.time_to_live_s)
+        model.leases[peer] = Instant(now + message.time_to_live_s)
         before = [token for token in model.tokens.get(peer, ()) if token != message.token]
         model.tokens[peer] = (*before[-1:], message.token)
 
     def end(self, peer: PeerId, serving: str) -> None:
         if (model := self._models.get(serving)) is not None:
-            model.needed.pop(peer, None)
+            model.leases.pop(peer, None)
 
-    def _take(self, peer: PeerId, message: m.ServeModel) -> _Model:
+    def _admit(self, peer: PeerId, message: m.ServeModel) -> _LocalReplica:
         failed = Served(serving=message.serving, state="failed")
-        model = _Model(message=message, reserved_bytes=0, cache_bytes=0, told=failed)
+        model = _LocalReplica(message=message, reserved_bytes=0, cache_bytes=0, status=failed)
         limits = self._limits
         try:
             network = rewritten(analyse(from_canonical_json(message.definition)), SERVING)
@@ -158,24 +158,24 @@ class Servings:
                 model.cache_bytes = needs.least + more
                 model.reserved_bytes = needs.fixed + model.cache_bytes
         if reason:
-            model.told = Served(serving=message.serving, state="failed", reason=reason)
+            model.status = Served(serving=message.serving, state="failed", reason=reason)
         else:
             self._hosts.serving_bytes += model.reserved_bytes
             self._start(peer, model)
         return model
 
-    def _start(self, peer: PeerId, model: _Model) -> None:
-        model.told = Served(serving=model.message.serving, state="loading")
+    def _start(self, peer: PeerId, model: _LocalReplica) -> None:
+        model.status = Served(serving=model.message.serving, state="loading")
         model.permitted, model.source = None, peer
         hosts = [part.host.peer for part in model.message.parts]
         part = hosts.index(self._peer) if hosts else 0
         self._out.append(Serve(model=model.message, peer=peer, cache_bytes=model.cache_bytes, part=part))
 
-    # --- what becomes of their processes -----------------------------------------------------------------------
+    # --- serving processes -------------------------------------------------------------------------------------
 
     def served(self, event: Served) -> None:
         model = self._models[event.serving]
-        before, model.told = model.told, event
+        before, model.status = model.status, event
         if event.state == before.state:
             return
         if event.state == "ready":
@@ -187,12 +187,12 @@ class Servings:
             if (
                 before.state == "ready"
                 and not model.message.parts  # The other ones cannot go on without what this one had cached.
-                and model.needed
+                and model.leases
                 and not model.ending
                 and model.restarts < self._limits.serving_restarts
             ):
                 model.restarts += 1
-                self._start(next(iter(model.needed)), model)
+                self._start(next(iter(model.leases)), model)
             else:
                 self._free(model)
         elif event.state == "ended":
@@ -200,7 +200,7 @@ class Servings:
             del self._models[event.serving]
         self._announce()
 
-    def _free(self, model: _Model) -> None:
+    def _free(self, model: _LocalReplica) -> None:
         self._hosts.serving_bytes -= model.reserved_bytes
         model.reserved_bytes = 0
 
@@ -209,17 +209,17 @@ class Servings:
     def skip(self, gap_s: float) -> None:
         """This process was paused, so that time does not count."""
         for model in self._models.values():
-            model.needed = {peer: Instant(until + gap_s) for peer, until in model.needed.items()}
+            model.leases = {peer: Instant(until + gap_s) for peer, until in model.leases.items()}
 
     def deadline(self) -> list[Instant]:
-        return [until for model in self._models.values() if not model.ending for until in model.needed.values()]
+        return [until for model in self._models.values() if not model.ending for until in model.leases.values()]
 
     def time_passed(self, now: Instant, away: str) -> None:
         """End what is not needed any more, and everything if this PNode hands over what it hosts."""
         limits = self._limits
         for serving, model in list(self._models.items()):
-            model.needed = {peer: until for peer, until in model.needed.items() if until > now}
-            ending = away or ("" if model.needed else _NOT_NEEDED)
+            model.leases = {peer: until for peer, until in model.leases.items() if until > now}
+            ending = away or ("" if model.leases else _NOT_NEEDED)
             if model.failed:
                 if ending:
                     del self._models[serving]
@@ -232,7 +232,7 @@ class Servings:
                 self._out.append(StopServing(serving=serving, patience_s=patience_s))
                 self._announce()
                 continue
-            tokens = tuple(token for peer in model.needed for token in model.tokens[peer])
+            tokens = tuple(token for peer in model.leases for token in model.tokens[peer])
             permit = Permit(serving=serving, tokens=tokens, read=model.read)
             if permit != model.permitted:
                 model.permitted = permit

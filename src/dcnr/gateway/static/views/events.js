@@ -1,19 +1,19 @@
-// What has happened and why, the newest first.
+// The event log, newest first.
 import { html, useState } from "../vendor/htm-preact.js";
 import { Card, Empty, Search, useSome } from "../parts.js";
 import { moment } from "../words.js";
 
 export function Events({ state }) {
-  const [wanted, setWanted] = useState("");
+  const [query, setQuery] = useState("");
   const [details, setDetails] = useState(false);
-  const found = Object.entries(state.events)
-    .filter(([, one]) => (details || one.level !== "detail") && `${one.kind} ${one.text}`.toLowerCase().includes(wanted.toLowerCase()))
+  const matches = Object.entries(state.events)
+    .filter(([, one]) => (details || one.level !== "detail") && `${one.kind} ${one.text}`.toLowerCase().includes(query.toLowerCase()))
     .sort(([a, one], [b, other]) => other.unix_s - one.unix_s || b - a);
-  const [shown, more] = useSome(found, 100);
+  const [shown, more] = useSome(matches, 100);
   const choices = html`
     <span class="row">
       <label><input type="checkbox" checked=${details} onChange=${() => setDetails(!details)} /> Details</label>
-      <${Search} label="Find an event" value=${wanted} onInput=${setWanted} />
+      <${Search} label="Find an event" value=${query} onInput=${setQuery} />
     </span>`;
   return html`
     <${Card} title="Events" aside=${choices}>
@@ -25,6 +25,6 @@ export function Events({ state }) {
             <span class="muted">${state.sessions[one.session]?.name ?? one.session.slice(0, 8)}</span>
           </li>`)}
       </ol>
-      ${!found.length && html`<${Empty}>There is no such event.<//>`}${more}
+      ${!matches.length && html`<${Empty}>There is no such event.<//>`}${more}
     <//>`;
 }

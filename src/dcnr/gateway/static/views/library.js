@@ -1,4 +1,4 @@
-// What the network keeps: datasets with samples, and releases.
+// Views of the store: datasets with samples, and releases.
 import { html, useState } from "../vendor/htm-preact.js";
 import { useAsked } from "../live.js";
 import { Asked, Card, Empty, Table, useSome } from "../parts.js";
@@ -7,7 +7,7 @@ import { amount, bytes, moment } from "../words.js";
 const Samples = ({ id }) => html`
   <${Asked} answer=${useAsked(`api/v1/datasets/${id}/samples`)}>
     ${({ columns, rows }) => {
-      if (!rows.length) return html`<${Empty}>The store has none of its rows.<//>`;
+      if (!rows.length) return html`<${Empty}>The store has none of its examples.<//>`;
       if (columns.join() === "text") return html`<div class="samples">${rows.map(([text]) => html`<pre>${text}</pre>`)}</div>`;
       return html`<${Table} label="Samples" head=${columns}>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}<//>`;
     }}

@@ -1,17 +1,17 @@
-// All machines, and one of them.
+// The list of machines, and the details of one.
 import { html, useState } from "../vendor/htm-preact.js";
 import { Card, Dot, Empty, Facts, Search, colour, useSome } from "../parts.js";
 import { bytes, count, flop, number, sentence, share } from "../words.js";
 
 const ORDER = ["silent", "working", "waiting", "paused", "quarantined", "gone", "excluded"];
-const LINES = { measured: "measured", limited: "the limit of its volunteer", assumed: "assumed from other machines" };
+const UPLINK_SOURCES = { measured: "measured", limited: "the limit of its volunteer", assumed: "assumed from other machines" };
 const TRUST = {
   local: "Not checked: the network has one owner",
-  certified: "An operator of the community certifies it",
-  untrusted: "Nobody certifies it, so its results are checked more often",
+  certified: "Trusted: an operator of the community certifies it",
+  untrusted: "Untrusted: no operator certifies it, so its results are audited more often",
 };
 
-// Those that work come first, and among them who has done most.
+// The machines in the order of the list: working ones first, then by the FLOP that they have computed.
 export const ranked = (state) =>
   Object.entries(state.machines)
     .map(([id, machine]) => ({ id, ...machine }))
@@ -47,7 +47,7 @@ const Machine = ({ machine, id, total }) => html`
       ["Group", machine.members > 0 && `It leads ${count(machine.members, "other machine")}, whose threads and memory are included`],
       ["Threads", number(machine.threads)],
       ["Memory free", bytes(machine.free_bytes)],
-      ["Line", machine.upload_source ? `Sends ${number(Math.round(machine.upload_bytes_per_s / 12500) / 10)} Mbit/s, ${LINES[machine.upload_source]}` : "Not known to be slower than a local network"],
+      ["Uplink", machine.upload_source ? `Sends ${number(Math.round(machine.upload_bytes_per_s / 12500) / 10)} Mbit/s, ${UPLINK_SOURCES[machine.upload_source]}` : "Not known to be slower than a local network"],
       ["Trust", TRUST[machine.trust]],
       ["Validated work", "audits" in machine && `${flop(machine.validated_flops)}; ${count(machine.audits, "audit")} passed in a row, ${count(machine.quarantines, "quarantine")}`],
       ["Address", machine.address],
@@ -57,13 +57,13 @@ const Machine = ({ machine, id, total }) => html`
   <//>`;
 
 export function Machines({ state, subject }) {
-  const [wanted, setWanted] = useState("");
-  const found = ranked(state).filter((one) => `${one.name} ${one.state} ${one.id}`.toLowerCase().includes(wanted.toLowerCase()));
-  const [shown, more] = useSome(found, 60);
+  const [query, setQuery] = useState("");
+  const matches = ranked(state).filter((one) => `${one.name} ${one.state} ${one.id}`.toLowerCase().includes(query.toLowerCase()));
+  const [shown, more] = useSome(matches, 60);
   const { machines, threads, memory_bytes, flops } = state.totals;
   if (subject in state.machines) return html`<${Machine} machine=${state.machines[subject]} id=${subject} total=${flops} />`;
   return html`
-    <${Card} title="Machines" name="wide" aside=${html`<${Search} label="Find a machine" value=${wanted} onInput=${setWanted} />`}>
+    <${Card} title="Machines" name="wide" aside=${html`<${Search} label="Find a machine" value=${query} onInput=${setQuery} />`}>
       <p class="muted">${count(machines, "machine")} with ${count(threads, "thread")} and ${bytes(memory_bytes)}. Computed so far: ${flop(flops)}.</p>
       <${MachineList} machines=${shown} total=${flops} />${more}
     <//>`;

@@ -20,7 +20,7 @@ function blocksOf(vnodes) {
 
 const sum = (vnodes, figure) => vnodes.reduce((total, vnode) => total + vnode[figure], 0);
 
-// One piece for each run of VNodes on the same machine, as wide as their computing.
+// A bar with one piece per run of VNodes on the same machine; widths are proportional to FLOP.
 function Strip({ vnodes, host }) {
   const pieces = [];
   for (const vnode of vnodes) {
@@ -56,13 +56,13 @@ function Placement({ model, session, machines }) {
   const [blocks, more] = useSome(useMemo(() => blocksOf(model.vnodes), [model]), 60);
   const host = (vnode) => machines[session.placement[vnode.id]];
   const hosts = [...new Set(Object.values(session.placement))].filter((id) => id in machines);
-  const shared = session.settings["gradient bits"] > 0 && hosts.length === 1;
+  const dataParallel = session.settings["gradient bits"] > 0 && hosts.length === 1;
   const twin = (id) => machines[session.twins[id]] && `, the same on ${machines[session.twins[id]].name}`;
   return html`
     <p class="muted">
-      ${amount(sum(model.vnodes, "parameters"))} parameters in ${count(model.vnodes.length, "VNode")}, ${model.precision}${!shared && `, on ${count(hosts.length, "machine")}`}.
+      ${amount(sum(model.vnodes, "parameters"))} parameters in ${count(model.vnodes.length, "VNode")}, ${model.precision}${!dataParallel && `, on ${count(hosts.length, "machine")}`}.
       ${" "}A VNode is one node of the model's graph, such as a linear layer. Data flows from the first to the last; the widths show how much each computes.
-      ${shared && " Shown is who updates the weights; machines that compute gradients have a copy of all of it."}
+      ${dataParallel && " This is data-parallel training: the updater is shown, and every contributor has a copy of the whole model."}
     </p>
     <div class="whole"><${Strip} vnodes=${model.vnodes} host=${host} /></div>
     <p class="legend">

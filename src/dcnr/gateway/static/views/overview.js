@@ -25,10 +25,10 @@ function Training({ session, state, live }) {
       <h1>${session.name}</h1>
       <p class="muted">${about.filter(Boolean).join(" · ")}</p>
       <progress max=${session.steps} value=${session.step} aria-label="Steps" />
-      <p class="muted">Step ${number(session.step)} of ${number(session.steps)}${session.checkpoint > 0 && `, saved at step ${number(session.checkpoint)}`}</p>
+      <p class="muted">Step ${number(session.step)} of ${number(session.steps)}${session.checkpoint > 0 && `, checkpoint at step ${number(session.checkpoint)}`}</p>
       <${Facts} large rows=${[
         ["Loss", session.loss?.toFixed(3) ?? soon],
-        [`${session.unit === "rows" ? "Rows" : "Tokens"} per second`, session.per_s ? speed(session.per_s) : soon],
+        [`${session.unit === "rows" ? "Examples" : "Tokens"} per second`, session.per_s ? speed(session.per_s) : soon],
         ["Time left", session.per_s ? duration(session.left_s) : soon],
         ["Machines at work", isOngoing(session) && `${number(session.working)} of ${number(state.totals.machines)}`],
       ]} />

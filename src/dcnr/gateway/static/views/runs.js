@@ -6,7 +6,7 @@ import { moment, number, speed } from "../words.js";
 
 export const isOngoing = (session) => !["finished", "failed", "stopped", "suspended"].includes(session.state);
 
-// Ongoing ones first, and then the newest. Each `title` is unique.
+// The sessions: ongoing ones first, then the newest. Each `title` is unique.
 export function sessionsOf(state) {
   const all = Object.entries(state.sessions).map(([id, session]) => ({ id, ...session }));
   all.sort((a, b) => b.created_unix_s - a.created_unix_s);

@@ -1,4 +1,4 @@
-// Talks to a model through the gateway's API. One without a chat template continues a text instead.
+// A chat with a model through the gateway's API. A model without a chat template continues a text instead.
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { ask, events } from "../live.js";
 import { Card, Empty } from "../parts.js";
