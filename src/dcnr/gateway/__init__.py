@@ -1,5 +1,1 @@
-"""The HTTP gateway: models answer as those of OpenAI do, so the programs that people have can use them. It also has the page.
-
-:mod:`~dcnr.gateway.application` joins the groups of endpoints, each of which has its own file, and
-:mod:`~dcnr.gateway.middleware` decides which requests reach them.
-"""
+"""The HTTP gateway: an OpenAI-compatible API, and the dashboard. ``application`` joins the groups of endpoints, one per file."""

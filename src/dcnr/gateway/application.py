@@ -1,4 +1,4 @@
-"""The application that a web server runs: all endpoints behind one entrance."""
+"""Builds the gateway's ASGI application: all endpoints behind one :class:`RequestGuard`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dcnr.gateway.ports import Network, NetworkState
 def application(
     network: Network, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
 ) -> Starlette:
-    """With ``watched``, it also has the page."""
+    """Builds the gateway's application: the API and, with ``watched``, the dashboard."""
     routes = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES, *monitoring.ROUTES]
     if watched is not None:
         routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]
@@ -37,7 +37,7 @@ def guarded_app(routes: list[Route], access: Access, limits: Limits) -> tuple[St
         routes=routes,
         middleware=[
             Middleware(RequestGuard, access=access, limits=limits, metrics=metrics, public=public),
-            # Starlette's own one is outermost, where the response to a crash would get neither metrics nor CORS headers.
+            # Starlette's own error middleware is outermost, where the response to a crash would get neither metrics nor CORS headers.
             Middleware(ServerErrorMiddleware, handler=refuse),
         ],
         exception_handlers={DCNRError: refuse, HTTPException: refuse, Exception: refuse},

@@ -1,4 +1,4 @@
-"""``/v1/completions``: texts that are continued, and with ``echo`` the logprobs of given ones, which evaluations need."""
+"""``/v1/completions``: text completion and, with ``echo``, the prompt logprobs that evaluation harnesses need."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dcnr.gateway.tokenization import finite, read_tokens, token_text
 from dcnr.protocol.inference import TokenLogprobs
 
 _MAX_TOKENS = 16
-"""That of OpenAI."""
+"""OpenAI's default for ``max_tokens``."""
 
 
 async def _complete(request: Request) -> Response:
@@ -50,7 +50,7 @@ async def _complete(request: Request) -> Response:
 
 
 async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[int, ...]]:
-    """A text, its tokens, or a list of up to ``most`` of either."""
+    """Parses and tokenizes ``prompt``: a string, a list of token ids, or a list of up to ``most`` of either."""
     given = fields.get("prompt")
     several = given if isinstance(given, list) and given and not isinstance(given[0], int) else [given]
     if len(several) > most:  # Before they are encoded, which takes minutes for a million.
@@ -77,21 +77,21 @@ async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[i
 
 
 class _Completion:
-    """Writes one text, with its prompt before it if that was asked for."""
+    """Formats one completion as entries of ``choices``, with its prompt before it if ``echo`` is set."""
 
     def __init__(self, tokenizer: Tokenizer, prompt: Sequence[int], *, echo: bool, scored: bool) -> None:
         self._tokenizer = tokenizer
         self._scored = scored
         self._echoed = tokenizer.raw(prompt).decode(errors="replace") if echo else ""
         self._start = len(self._echoed)
-        """Where the answer begins."""
+        """Character offset at which the completion begins, after the echoed prompt."""
         self._waiting = list(prompt[:1]) if echo else []
-        """The first token of the prompt has no logprob."""
+        """The prompt's first token, which has no logprob, until it is written."""
         self._offset = 0
-        """Of the prompt's next token."""
+        """Character offset of the prompt's next token."""
 
     def choice(self, number: int, part: TextChunk) -> dict[str, Any]:
-        """The next part."""
+        """Formats the next chunk, or the whole completion."""
         logprobs = self._logprobs(part) if self._scored else None
         text, self._echoed = self._echoed + part.text, ""
         return {"index": number, "text": text, "logprobs": logprobs, "finish_reason": part.finish or None}
@@ -116,14 +116,14 @@ class _Completion:
         return {"tokens": names, "token_logprobs": numbers, "top_logprobs": top, "text_offset": offsets}
 
     def _advance_offset(self, token: int) -> int:
-        """Where a token of the prompt begins. Parts of a character begin where it does."""
+        """Returns the character offset of the prompt's next token. Tokens with part of a character have that character's offset."""
         offset = self._offset
         self._offset += len(self._tokenizer.raw((token,), begins=False).decode(errors="ignore"))
         return offset
 
     def _top(self, one: TokenLogprobs) -> dict[str, float]:
-        """The most probable tokens, with the chosen one, whose number is exactly that of ``token_logprobs``: lm-eval compares them. Of tokens
-        that look the same, the more probable one counts."""
+        """The ``top_logprobs`` of one position. Of tokens with the same text, the more probable one counts. The chosen token is included,
+        with exactly its value in ``token_logprobs``: lm-eval compares them."""
         entries = {token_text(self._tokenizer, one.token): finite(one.logprob)}
         for token, logprob in zip(one.top_tokens, one.top_logprobs, strict=True):
             if token != one.token:

@@ -10,8 +10,7 @@ from dcnr.config import Limits
 
 
 def bounded_protocol(limits: Limits) -> type[H11Protocol]:
-    """The HTTP protocol for one server. It closes connections whose next request does not arrive in time, and the oldest idle one if
-    there are too many."""
+    """The HTTP protocol class for one server. It closes connections whose next request is late, and the oldest if too many are idle."""
     idle: dict[BoundedProtocol, None] = {}
 
     class BoundedProtocol(H11Protocol):

@@ -1,4 +1,4 @@
-"""A page: its files, and its state as server-sent events. The first event has the state, and each later one a JSON merge patch (RFC 7386)."""
+"""Serves a dashboard: static files, and its state as server-sent events, first in full and then as JSON merge patches (RFC 7386)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _HEADERS = {
 
 
 def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
-    """``index``: the file that ``/`` means."""
+    """The routes of a dashboard's files and state. ``index``: the HTML file that is served at ``/``."""
     viewers: Counter[bool] = Counter()
 
     async def state(request: Request) -> Response:
@@ -41,7 +41,7 @@ def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
             return JSONResponse(await anext(states, {}))
 
     async def patches(keyed: bool) -> AsyncIterator[str]:
-        """A viewer that reads slowly gets fewer of them, so nothing piles up."""
+        """Yields the state's patches. A viewer that reads slowly gets fewer of them, so nothing piles up."""
         known: Mapping[str, Any] = {}
         async with aclosing(live.states(keyed=keyed)) as states:
             async for new in states:
@@ -75,7 +75,7 @@ def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
 
 
 def details(watched: NetworkState) -> list[Route]:
-    """What a page asks for when a view is opened."""
+    """The routes for the details that the dashboard fetches when a view is opened."""
 
     async def model(request: Request) -> Response:
         return JSONResponse(await watched.model(request.path_params["session"]))
@@ -106,7 +106,7 @@ def _file(address: str, path: Path) -> Route:
 
 
 def patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """What makes ``new`` of ``old``: mappings are merged, ``None`` deletes, and everything else replaces."""
+    """The JSON merge patch from ``old`` to ``new``: mappings are merged, ``None`` deletes, and everything else replaces."""
     changes: dict[str, Any] = {key: None for key in old if key not in new}
     for key, value in new.items():
         before = old.get(key)

@@ -1,4 +1,4 @@
-"""Errors as clients of OpenAI's API expect them. They repeat a request after 429 and 5xx, so these mean that a repetition can help."""
+"""Maps errors to OpenAI's error responses. Clients retry after 429 and 5xx, so these statuses mean that a retry can help."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (StoreError, 503, "service_unavailable_error", None),
     (DCNRError, 500, "server_error", None),
 )
-"""By class, the first one that fits: status, type and code."""
+"""HTTP status, ``type`` and ``code`` by error class. The first match applies."""
 TOO_LONG = "This model's maximum context length is"
-"""Programs recognise a text that is too long by these words."""
+"""Start of the message by which programs recognize that the context length is exceeded."""
 _RETRY_AFTER_S = 2
-"""Answers take seconds."""
+"""The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
 
 
 def check_length(field: str, fewest_tokens: int, context: int) -> None:
@@ -48,7 +48,7 @@ def check_length(field: str, fewest_tokens: int, context: int) -> None:
 
 
 def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
-    """The status, and the body."""
+    """Returns the HTTP status and JSON body for an error."""
     _, status, kind, code = next(row for row in _STATUS if isinstance(error, row[0]))
     argument = error.argument if isinstance(error, UsageError) else ""
     if str(error).startswith(TOO_LONG):
@@ -67,7 +67,7 @@ def refusal(error: DCNRError) -> JSONResponse:
 
 
 async def refuse(request: Request, error: Exception) -> JSONResponse:
-    """What the application does with an error that reaches it."""
+    """The application's exception handler: turns any error into a JSON response."""
     match error:
         case DCNRError():
             return refusal(error)

@@ -1,4 +1,4 @@
-"""Reads the fields of a request. ``null`` is the same as a missing field, and unknown fields are ignored."""
+"""Typed access to the JSON fields of a request. ``null`` is the same as a missing field, and unknown fields are ignored."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dcnr.errors import UsageError
 
 
 class Fields:
-    """All methods raise :class:`UsageError` for a value that cannot be used. Its ``argument`` is the name of the field."""
+    """The fields of a JSON object. Methods raise :class:`UsageError` for an invalid value, with the field's name as ``argument``."""
 
     def __init__(self, value: Any, where: str = "") -> None:
         """``where`` comes before the names of fields in errors, as in ``messages[0].``"""
@@ -22,7 +22,7 @@ class Fields:
 
     @staticmethod
     def of(body: bytes) -> Fields:
-        """The fields of a request's body."""
+        """Parses the JSON body of a request."""
         too_deep = UsageError(f"the body is nested more than {LIMITS.http_json_depth} levels deep")
         try:
             value = json.loads(body)
@@ -35,7 +35,7 @@ class Fields:
         return Fields(value)
 
     def get(self, name: str) -> Any:
-        """``None`` if it is missing."""
+        """Returns a field's unchecked value; ``None`` if it is missing."""
         return self._values.get(name)
 
     def text(self, name: str, default: str = "") -> str:
@@ -45,7 +45,7 @@ class Fields:
         return self._encodable(name, value)
 
     def mapping(self, name: str, expected: str) -> dict[str, Any]:
-        """An object with any content, empty if it is missing."""
+        """Returns a field that is a JSON object with any content; empty if it is missing."""
         value = self._values.get(name) or {}
         if not isinstance(value, dict):
             raise self.wrong(name, expected)
@@ -78,7 +78,7 @@ class Fields:
         return value
 
     def fields(self, name: str) -> Fields:
-        """The fields of an object, none if it is missing."""
+        """Returns the fields of a nested object; none if it is missing."""
         return Fields(self._values.get(name, {}), f"{self._where}{name}.")
 
     def wrong(self, name: str, expected: str) -> UsageError:
@@ -91,7 +91,7 @@ class Fields:
 
 
 _LONE_SURROGATE = re.compile("[\ud800-\udfff]")
-"""JSON can have one half of a character that UTF-16 writes in two. No tokenizer reads that."""
+"""Matches half of a UTF-16 surrogate pair, which JSON allows and no tokenizer reads."""
 _SHOWN_CHARACTERS = 60
 
 

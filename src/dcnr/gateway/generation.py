@@ -1,4 +1,4 @@
-"""What chats and completions have in common: the settings of a request, and the ways in which answers are sent."""
+"""The code that the chat and completion endpoints share: parsing sampling parameters, and writing whole or streamed responses."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _SEED_MOST = 2**63 - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gateway:
-    """What all endpoints use: ``request.app.state.gateway``."""
+    """The state that all endpoints share, as ``request.app.state.gateway``."""
 
     network: Network
     limits: Limits
@@ -60,19 +60,19 @@ def model_name(fields: Fields) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GenerationRequest:
-    """A request for answers."""
+    """A parsed HTTP request for one or more completions."""
 
     name: str
-    """Of the model, as it was given."""
+    """The model's name as the client gave it."""
     model: Model
     prompts: Sequence[tuple[int, ...]]
     completions: Sequence[CompletionParams]
-    """As many for each prompt, in their order."""
+    """The parameters of each completion: ``n`` per prompt, in the order of the prompts."""
     stream: bool
     include_usage: bool
-    """At the end of a stream. A complete answer always has it."""
+    """Whether a stream ends with a ``usage`` event. A response that is not streamed always has ``usage``."""
     continuous_usage: bool
-    """Also in each event before."""
+    """Whether every event of a stream has ``usage``."""
 
 
 def read_generation(
@@ -86,9 +86,10 @@ def read_generation(
     logprobs: int = -1,
     prompt_logprobs: bool = False,
 ) -> GenerationRequest:
-    """``max_tokens``: if the request does not say it; ``None`` = as many as there is room for. ``chat``: the only prompt, if it is that of a conversation.
+    """Parses the fields that chat and completion requests share. Raises :class:`UsageError`.
 
-    Raises :class:`UsageError`."""
+    ``max_tokens``: the default; ``None`` = as many as fit. ``chat``: the only prompt, if the request is a conversation.
+    """
     count = fields.integer("n", 1, 1, limits.http_answers)
     if fields.integer("best_of", count, 1, limits.http_answers) != count:
         raise fields.refused("best_of", "this gateway returns all completions. Use n")
@@ -104,7 +105,7 @@ def read_generation(
             prompt=prompt,
             max_tokens=(length := _read_length(fields, limits, model, prompt, max_tokens)),
             sampling=sampling,
-            # Each answer to a prompt is another one, but the first does not depend on how many were asked for.
+            # The completions of a prompt differ, but the first does not depend on ``n``.
             seed=None if seed is None else (seed + number) & _SEED_MOST,
             stop=stops,
             logprobs=logprobs,
@@ -164,7 +165,7 @@ def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampl
 
 
 def _read_stop(fields: Fields, limits: Limits) -> tuple[str, ...]:
-    """A text or a list of texts. Some clients fill lists with empty texts, which would end every answer at once."""
+    """Parses ``stop``, a string or a list. Empty strings, which some clients send, are dropped: they would end a completion at once."""
     given = fields.get("stop")
     texts = [given] if isinstance(given, str) else given or []
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
@@ -193,22 +194,22 @@ def _read_stop_tokens(fields: Fields, limits: Limits, model: Model) -> tuple[int
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResponseFormat:
-    """How an endpoint writes answers."""
+    """The JSON format of one endpoint's responses."""
 
     prefix: str
-    """Of ids."""
+    """Prefix of the response's ``id``."""
     kind: str
-    """The ``object`` of a complete answer."""
+    """The ``object`` field of a response that is not streamed."""
     chunk_kind: str
-    """The same of a part in a stream."""
+    """The ``object`` field of a streamed chunk."""
     choice: Callable[[int, TextChunk], dict[str, Any]]
-    """A complete answer with its number."""
+    """Builds an entry of ``choices`` from its index and a whole completion."""
     chunk: Callable[[int, TextChunk, bool], dict[str, Any]]
-    """A part of one, and whether it is the first."""
+    """Builds a streamed entry of ``choices`` from its index, a chunk, and whether that is the first."""
 
 
 async def respond(request: Request, generation: GenerationRequest, response_format: ResponseFormat) -> Response:
-    """Ask for all answers. Raises the errors of :meth:`Model.answer`."""
+    """Generates all completions of a request, as JSON or as server-sent events. Raises the errors of :meth:`Model.answer`."""
     reply = _ResponseWriter(gateway_of(request), generation, response_format)
     return EventStream(reply.events()) if generation.stream else JSONResponse(await reply.whole())
 
@@ -238,7 +239,7 @@ class _ResponseWriter:
         return self._object(self._format.kind, choices) | {"usage": self._usage()}
 
     async def events(self) -> AsyncGenerator[bytes]:
-        """Server-sent events. The first one comes with the first token or after a silence, so an error before that has its own status."""
+        """Yields server-sent events. The first comes with the first token or keepalive, so an earlier error gets its own HTTP status."""
         sent, begun = False, set[int]()
         try:
             async with aclosing(self._chunks()) as chunks:
@@ -261,7 +262,7 @@ class _ResponseWriter:
         yield b"data: [DONE]\n\n"
 
     async def _chunks(self) -> AsyncGenerator[tuple[int, TextChunk]]:
-        """Those of all answers, counted."""
+        """Yields the chunks of all completions with their indexes, and updates usage and metrics."""
         metrics, generation = self._gateway.metrics, self._generation
         metrics.prompt_tokens.inc(sum(map(len, generation.prompts)))
         streams = [complete(generation.model, params) for params in generation.completions]
@@ -296,12 +297,12 @@ class _ResponseWriter:
 
 
 def _event(value: Mapping[str, Any]) -> bytes:
-    """ASCII only: clients split lines at U+2028 and other characters that JSON allows in strings."""
+    """Encodes a server-sent event in ASCII: clients split lines at U+2028 and other characters that JSON allows in strings."""
     return f"data: {json.dumps(value, separators=(',', ':'))}\n\n".encode()
 
 
 class EventStream(Response):
-    """Sends events as they come. Closes their generator whatever happens, so that the work behind it ends."""
+    """A response of server-sent events. It always closes their generator, which aborts the requests behind it."""
 
     def __init__(self, events: AsyncGenerator[bytes]) -> None:
         self.status_code = 200

@@ -1,4 +1,4 @@
-"""Reads the messages of a conversation."""
+"""Parses the messages of a chat request, and turns them into a prompt."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from dcnr.gateway.fields import Fields
 from dcnr.gateway.ports import Model, Prompt
 
 _ROLES = {"system": "system", "developer": "system", "user": "user", "assistant": "assistant"}
-"""As clients name them, and as chat templates do."""
+"""Maps the roles of the API to those of chat templates."""
 _REASONING_EFFORTS = ("none", "minimal", "low", "medium", "high", "xhigh", "max")
 _TOKEN_CHARACTERS_LEAST = 32
-"""Assumed for the longest token of small vocabularies, because normalizers and chat templates can shorten a text."""
+"""Least length that is assumed for a vocabulary's longest token, because normalizers and chat templates can shorten a text."""
 
 
 def fewest_tokens(model: Model, characters: int) -> int:
@@ -39,7 +39,7 @@ async def read_conversation(fields: Fields, model: Model, *, any_length: bool = 
 
 
 def _read_variables(fields: Fields, template: str) -> dict[str, Any]:
-    """What the chat template reads besides the messages."""
+    """Parses the chat template's variables other than the messages."""
     own = fields.mapping("chat_template_kwargs", "an object with what the model's chat template reads")
     continued = own.get("continue_final_message", fields.flag("continue_final_message"))
     variables: dict[str, Any] = {
@@ -77,7 +77,7 @@ def _read_message(fields: Fields) -> dict[str, str]:
 
 
 def _read_content(fields: Fields) -> str:
-    """A text, or a list of parts that are texts."""
+    """Parses a message's ``content``: a string, or a list of text parts."""
     parts: Any = fields.get("content")
     if not isinstance(parts, list):
         return fields.text("content")

@@ -1,4 +1,4 @@
-"""Decides which requests reach the endpoints: by key, host, size and number. It also ends the work for a client that has gone."""
+"""Admits requests by API key, host, origin, body size and concurrency, and cancels those whose client has disconnected."""
 
 from __future__ import annotations
 
@@ -24,13 +24,12 @@ from dcnr.gateway.monitoring import HEALTH, Metrics
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Who may ask."""
+    """The gateway's access policy: API keys, host names and origins."""
 
     keys: tuple[str, ...] = ()
-    """A request has one of them. None = no request needs a key."""
+    """API keys, of which a request needs one; () = no request does."""
     hosts: frozenset[str] | None = None
-    """Names of this machine that requests may use beside those of the loopback interface; ``None`` = all. Otherwise, a web page could let
-    its visitor's browser ask: under a name of its own that leads here, or as an ``Origin``."""
+    """Host names that requests may use beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
     origins: frozenset[str] = frozenset()
     """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
 
@@ -39,7 +38,7 @@ class Access:
         return not self.origins.isdisjoint((origin, "*")) or (self.hosts is not None and self._is_here(origin))
 
     def refusal(self, headers: Headers, *, public: bool = False) -> Response | None:
-        """Why a request with these headers is refused. ``public``: it needs no key, but must not have a wrong one."""
+        """The response that refuses a request with these headers, or ``None``. ``public``: it needs no key, but must not have a wrong one."""
         checked = self.keys and (not public or "authorization" in headers)
         if checked and not self._has_key(headers.get("authorization", "")):
             message = "expected an API key of this gateway: `Authorization: Bearer KEY`"
@@ -56,7 +55,7 @@ class Access:
 
     def _has_key(self, authorization: str) -> bool:
         scheme, _, content = authorization.partition(" ")
-        # Hashes have the same length, and every key is compared, so the time of the answer tells nothing.
+        # Hashes have the same length, and every key is compared, so the timing reveals nothing.
         digest = hashlib.sha256(content.strip().encode()).digest()
         equal = [hmac.compare_digest(digest, hashlib.sha256(key.encode()).digest()) for key in self.keys]
         return scheme.lower() == "bearer" and any(equal)
@@ -101,7 +100,7 @@ class CrossOrigin(CORSMiddleware):
 
 
 class RequestGuard:
-    """Reads the body of a request, and gives it to the application."""
+    """Middleware that checks access and limits, reads a request's body, and runs the application until the client disconnects."""
 
     def __init__(
         self, app: ASGIApp, *, access: Access, limits: Limits, metrics: Metrics, public: frozenset[str]
@@ -113,7 +112,7 @@ class RequestGuard:
         self._limits = limits
         self._metrics = metrics
         self._open: Counter[bool] = Counter()
-        """Open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
+        """Number of open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:
@@ -129,7 +128,7 @@ class RequestGuard:
             refused = refused or self._over_limit(headers, keyed)
             if refused is None:
                 scope["state"] = {"keyed": keyed}
-                # Otherwise visitors could fill all places with bodies that never arrive.
+                # Otherwise visitors could fill all slots with bodies that never arrive.
                 content = await self._read(receive) if keyed else b""
                 if content is None:
                     return
@@ -157,7 +156,7 @@ class RequestGuard:
         return JSONResponse(body(message, "invalid_request_error"), 413)
 
     async def _read(self, receive: Receive) -> bytes | Response | None:
-        """The body, a refusal, or ``None`` if the client has gone."""
+        """Reads the request's body. Returns it, a refusal, or ``None`` if the client has disconnected."""
         parts = bytearray()
         try:
             async with asyncio.timeout(self._limits.request_timeout_s):
@@ -175,7 +174,7 @@ class RequestGuard:
             return JSONResponse(body(why, "invalid_request_error"), 408)
 
     async def _run_app(self, scope: Scope, content: bytes, receive: Receive, response: _TrackedSend) -> None:
-        """Let the application answer for as long as the client is there."""
+        """Runs the application, and cancels it if the client disconnects."""
         bodies = [content]
 
         async def replay_body() -> Message:
@@ -199,22 +198,22 @@ class RequestGuard:
 
 
 async def _disconnect(receive: Receive) -> None:
-    """Wait until the client has gone."""
+    """Waits until the client has disconnected."""
     while (await receive())["type"] != "http.disconnect":
         pass
 
 
 class _Stalled(Exception):
-    """The client is there, but reads nothing."""
+    """Raised when a connected client stops reading its response."""
 
 
 class _TrackedSend:
-    """Passes a response on, and remembers how far it is. Each part has ``patience_s``."""
+    """An ASGI ``send`` that records the response's status and completion, with a deadline of ``patience_s`` for each message."""
 
     def __init__(self, send: Send, patience_s: float) -> None:
         self._send, self._patience_s = send, patience_s
         self.status = 0
-        """0 = the client had gone before there was one."""
+        """The response's HTTP status; 0 = none was sent."""
         self.complete = False
 
     async def __call__(self, message: Message) -> None:

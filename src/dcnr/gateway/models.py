@@ -1,4 +1,4 @@
-"""``/v1/models``: what can be asked."""
+"""``/v1/models``: the models that requests can name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def _retrieve(request: Request) -> Response:
     network = gateway_of(request).network
     known = {model.name: model for model in await network.models()}
     if name not in known:
-        await network.model(name)  # It may be the beginning of an id.
+        await network.model(name)  # It may be the prefix of an id.
     return JSONResponse(_entry(known.get(name, Listed(name=name, created_unix_s=0.0))))
 
 

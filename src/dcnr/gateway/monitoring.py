@@ -1,4 +1,4 @@
-"""What operators look at: whether the gateway runs, and its figures for Prometheus."""
+"""``/healthz`` and ``/metrics``: the gateway's liveness probe and Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ HEALTH = "/healthz"
 
 
 class Metrics:
-    """The figures of one gateway."""
+    """The Prometheus metrics of one gateway. ``paths``: those of all its endpoints."""
 
     def __init__(self, paths: frozenset[str]) -> None:
-        """``paths``: of all endpoints."""
         self._paths = paths
         self.registry = CollectorRegistry()
         self.requests = Counter(
@@ -35,12 +34,12 @@ class Metrics:
         )
 
     def known(self, path: str) -> str:
-        """The path, if it is one of ours. Clients could invent any number of others."""
+        """The label for a path: ``other`` unless it is an endpoint's, because clients could invent any number of paths."""
         return path if path in self._paths else "other"
 
 
 async def _health(request: Request) -> Response:
-    """The gateway runs. A network without an orchestrator goes on answering, so this does not ask it."""
+    """Reports that the gateway runs. It does not ask an orchestrator, because replicas keep serving without one."""
     return JSONResponse({"status": "ok"})
 
 

@@ -1,4 +1,4 @@
-"""What the gateway needs of a network."""
+"""The interfaces through which the gateway uses a network and its models."""
 
 from __future__ import annotations
 
@@ -16,27 +16,27 @@ class Tokenizer(detokenizer.Tokenizer, Protocol):
     """Bytes of the longest token."""
 
     def raw(self, ids: Iterable[int], begins: bool = True) -> bytes:
-        """Raises :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
+        """Decodes token ids to bytes. Raises :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prompt:
-    """What a conversation looks like to the model."""
+    """A conversation after the chat template and the tokenizer."""
 
     tokens: tuple[int, ...]
     stop: tuple[str, ...] = ()
-    """Texts at which the answer ends, because the model would go on with the user's next message."""
+    """Stop strings that keep the model from writing the user's next message."""
     continued: bool = False
     """Whether the completion continues the last message instead of beginning a new one."""
 
 
 class Model(Protocol):
-    """A model with the weights that it has now."""
+    """A language model with its current weights."""
 
     @property
     def context(self) -> int:
-        """Longest text in tokens, the answer included."""
+        """Maximum length of prompt and completion together, in tokens."""
         ...
 
     @property
@@ -44,12 +44,12 @@ class Model(Protocol):
 
     @property
     def chat_template(self) -> str:
-        """'' = it has none."""
+        """The model's Jinja chat template; '' = it has none."""
         ...
 
     @property
     def generation(self) -> Mapping[str, Any]:
-        """Its defaults, with the names of Hugging Face's ``generation_config.json``."""
+        """The model's generation defaults, under the names of Hugging Face's ``generation_config.json``."""
         ...
 
     @property
@@ -59,7 +59,7 @@ class Model(Protocol):
 
     @property
     def begin(self) -> int | None:
-        """The token before the first one of a text."""
+        """The token that begins a text (BOS)."""
         ...
 
     @property
@@ -68,7 +68,8 @@ class Model(Protocol):
         ...
 
     async def conversation(self, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any]) -> Prompt:
-        """The prompt of a conversation. ``variables``: what its chat template reads besides. Raises :class:`~dcnr.errors.UsageError`."""
+        """Renders and tokenizes a conversation. ``variables``: further inputs of the chat template. Raises
+        :class:`~dcnr.errors.UsageError`."""
         ...
 
     def answer(
@@ -83,32 +84,28 @@ class Model(Protocol):
         prompt_logprobs: bool,
         min_tokens: int,
     ) -> AsyncGenerator[TokenChunk]:
-        """Continue a text. To close the generator ends the work.
-
-        Raises :class:`~dcnr.errors.UsageError`, :class:`~dcnr.errors.NoCapacity` if too many others wait, and
-        :class:`~dcnr.errors.Unavailable` with the reason if nobody can answer.
-        """
+        """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listed:
-    """A model that can be asked."""
+    """An entry of ``/v1/models``."""
 
     name: str
     created_unix_s: float
 
 
 class LiveState(Protocol):
-    """What a page shows. It has the members of JSON, except for null."""
+    """The source of a dashboard's state, which consists of JSON values other than null."""
 
     def states(self, *, keyed: bool) -> AsyncGenerator[Mapping[str, Any]]:
-        """The state, and then again whenever it may have changed. None is changed afterwards. Unless ``keyed``, it only has totals."""
+        """Yields an immutable state now, and whenever it may have changed. Without an API key (``keyed``), it only has totals."""
         ...
 
 
 class NetworkState(LiveState, Protocol):
-    """The same for a network. All may raise :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
+    """The data of a network's dashboard. All methods may raise :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
 
     async def model(self, session: str) -> Mapping[str, Any]:
         """The VNodes of a session."""
@@ -121,9 +118,9 @@ class NetworkState(LiveState, Protocol):
 
 class Network(Protocol):
     async def models(self) -> Sequence[Listed]:
-        """All names, without the beginnings of ids that also work."""
+        """Lists all model names. Prefixes of ids work too, but are not listed."""
         ...
 
     async def model(self, name: str) -> Model:
-        """Raises :class:`~dcnr.errors.UnknownName`, and :class:`~dcnr.errors.Unavailable`."""
+        """Resolves a model name. Raises :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
         ...

@@ -1,4 +1,4 @@
-"""The text of answers: made of tokens, cut at stop texts, and several at a time."""
+"""Streams completions as text: detokenizes them, applies stop strings, and interleaves several."""
 
 from __future__ import annotations
 
@@ -18,54 +18,54 @@ class CompletionParams:
     max_tokens: int
     sampling: Sampling
     seed: int | None
-    """``None`` = a new one is drawn."""
+    """Sampling seed; ``None`` = a random one."""
     stop: tuple[str, ...] = ()
     logprobs: int = -1
-    """-1 = none, else of each token and of so many most probable ones."""
+    """Number of top logprobs beside each token's own; -1 = no logprobs."""
     prompt_logprobs: bool = False
     begins: bool = False
-    """As in :class:`~dcnr.inference.detokenizer.Detokenizer`, as are the next three."""
+    """Whether the completion begins a text. This and the next three are options of :class:`~dcnr.inference.detokenizer.Detokenizer`."""
     min_tokens: int = 0
     include_stop: bool = False
     skip_special: bool = True
     ignore_eos: bool = False
-    """The model's own end tokens do not end the completion."""
+    """Whether generation continues after the model's own end tokens."""
     stop_tokens: tuple[int, ...] = ()
-    """Further tokens that end it."""
+    """Further tokens that end the completion."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScoredToken:
-    """A token of an answer."""
+    """A token of a completion, with its logprobs."""
 
     start: int
-    """Characters of the answer before it."""
+    """Character offset of the token in the completion."""
     logprobs: TokenLogprobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TextChunk:
-    """The next part of an answer. An empty one is a sign of life."""
+    """The next detokenized text of a completion. An empty chunk is a keepalive."""
 
     text: str = ""
     scored: tuple[ScoredToken, ...] = ()
-    """Its tokens, if their logprobs were asked for."""
+    """The chunk's tokens, if logprobs were requested."""
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
     finish: str = ""
-    """As in :class:`~dcnr.protocol.inference.Answered`."""
+    """The finish reason, ``stop`` or ``length``; '' = more follows."""
     tokens: int = 0
-    """Number of new ones, also of those whose text is held back."""
+    """Number of new tokens, including those whose text is held back."""
     cached: int = 0
     fingerprint: str = ""
     untrusted: frozenset[str] = frozenset()
-    """PNodes that have written it, and that no operator of their community certifies."""
+    """The untrusted PNodes that generated the chunk."""
 
     @property
     def visible(self) -> bool:
         return bool(self.text or self.scored or self.prompt_logprobs or self.finish)
 
     def merged(self, other: TextChunk) -> TextChunk:
-        """Both as one."""
+        """Concatenates this chunk and the next one."""
         return TextChunk(
             text=self.text + other.text,
             scored=self.scored + other.scored,
@@ -79,7 +79,7 @@ class TextChunk:
 
 
 async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[TextChunk]:
-    """Ask for one completion, and decode it while it arrives."""
+    """Requests one completion, and detokenizes it while it arrives."""
     if params.max_tokens == 0 and not params.prompt_logprobs:
         yield TextChunk(finish=LENGTH)
         return
@@ -136,10 +136,7 @@ async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[Tex
 async def interleave(
     streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float
 ) -> AsyncGenerator[tuple[int, TextChunk]]:
-    """The parts of all answers with their numbers, as they come. After a silence of ``silence_s``, an empty one.
-
-    If one answer fails, the others end, too.
-    """
+    """Yields the chunks of all streams with their indexes, and a keepalive after ``silence_s``. If one stream fails, all are closed."""
     pending = {asyncio.ensure_future(anext(each, None)): number for number, each in enumerate(streams)}
     try:
         while pending:

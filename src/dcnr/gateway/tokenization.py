@@ -1,8 +1,4 @@
-"""``/tokenize``, ``/detokenize`` and ``/tokenizer_info``, with which programs such as lm-eval need no tokenizer of their own. The names and
-fields are those of vLLM.
-
-It also has what other endpoints need to show tokens and to read prompts.
-"""
+"""vLLM's ``/tokenize``, ``/detokenize`` and ``/tokenizer_info``, for programs such as lm-eval, and token helpers for other endpoints."""
 
 from __future__ import annotations
 
@@ -21,7 +17,7 @@ from dcnr.gateway.ports import Model, Tokenizer
 from dcnr.session.release import CURRENT
 
 _LEAST_LOGPROB = -9999.0
-"""That of impossible tokens."""
+"""The logprob that is reported for impossible tokens."""
 
 
 def token_text(tokenizer: Tokenizer, token: int) -> str:
@@ -34,12 +30,12 @@ def token_text(tokenizer: Tokenizer, token: int) -> str:
 
 
 def finite(logprob: float) -> float:
-    """JSON has no infinities."""
+    """Clamps a logprob, because JSON has no infinities."""
     return logprob if logprob > _LEAST_LOGPROB else _LEAST_LOGPROB
 
 
 def read_tokens(fields: Fields, name: str, given: Sequence[Any], model: Model) -> tuple[int, ...]:
-    """Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for a token that does not exist."""
+    """Validates a list of token ids. Raises :class:`~dcnr.errors.UsageError`, and :class:`~dcnr.errors.InvalidData` for an unknown id."""
     if not all(type(token) is int for token in given):
         raise fields.wrong(name, "tokens as integers")
     model.tokenizer.raw(given)

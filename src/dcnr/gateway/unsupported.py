@@ -36,7 +36,7 @@ _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
 
 
 def refuse_unsupported(fields: Fields) -> None:
-    """Raises :class:`~dcnr.errors.UsageError` with the name of the first such field."""
+    """Raises :class:`~dcnr.errors.UsageError` for the first unsupported field that would have an effect."""
     for name, neutral in _NEUTRAL.items():
         if fields.get(name) not in (None, *neutral):
             raise fields.refused(name, "this gateway does not support it. Leave it out")

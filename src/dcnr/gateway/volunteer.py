@@ -1,4 +1,4 @@
-"""The page of a volunteer's own machine. Only that machine reaches it."""
+"""The dashboard of a volunteer's PNode. It is only reachable from that machine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dcnr.gateway.ports import LiveState
 
 
 class Machine(LiveState, Protocol):
-    """Both may raise :class:`~dcnr.errors.DCNRError`."""
+    """The PNode that a volunteer's dashboard shows and controls. Both methods may raise :class:`~dcnr.errors.DCNRError`."""
 
     async def pause(self, on: bool) -> None: ...
 

@@ -126,7 +126,7 @@ def _uniform(seed: int, position: int) -> float:
 
 
 def _inverse_cdf(sums: Tensor, uniform: float) -> int:
-    """Where ``uniform`` lies in a distribution, given by its cumulative sums."""
+    """The index at which ``uniform`` falls in a distribution that is given by its cumulative sums."""
     return min(int(torch.searchsorted(sums, uniform * float(sums[-1]), right=True)), len(sums) - 1)
 
 

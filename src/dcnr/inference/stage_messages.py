@@ -22,7 +22,7 @@ _LENGTH_BYTES = 8
 
 
 def pack_batch(engine: int, batch: Batch, values: Mapping[Value, Tensor]) -> bytes:
-    """``engine``: of answers. Each has one step on its way."""
+    """Serializes a batch and its activations. ``engine``: index of the first stage's engine that scheduled it."""
     head: dict[str, Any] = {
         "group": engine,
         "work": asdict(batch),

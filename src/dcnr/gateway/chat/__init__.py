@@ -1,1 +1,1 @@
-"""Chat templates: programs in the language of Jinja, published with a model, that make its prompt of a conversation."""
+"""Chat templates: Jinja programs, published with a model, that turn a conversation into its prompt."""

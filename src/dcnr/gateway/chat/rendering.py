@@ -24,7 +24,7 @@ from jinja2.parser import Parser
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 _CONTINUE = "DCNR_CONTINUES_HERE "
-"""Appended to a message that is continued. Its space shows whether the template trims messages."""
+"""Marker that is appended to a message that is continued. Its space shows whether the template trims messages."""
 
 
 class _Generation(Extension):
@@ -38,7 +38,7 @@ class _Generation(Extension):
 
 
 class TemplateRefusal(TemplateError):
-    """The template itself refuses the conversation."""
+    """Raised when the template itself refuses the conversation."""
 
 
 def _raise(message: object) -> NoReturn:
@@ -46,7 +46,7 @@ def _raise(message: object) -> NoReturn:
 
 
 def _to_json(value: Any, ensure_ascii: bool = False, **options: Any) -> str:
-    """Unlike Jinja's own, it does not escape characters for HTML."""
+    """The ``tojson`` filter. Unlike Jinja's own, it does not escape characters for HTML."""
     return json.dumps(value, ensure_ascii=ensure_ascii, **options)
 
 
@@ -70,7 +70,7 @@ def _compiled(template: str) -> Template:
 
 
 def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str]:
-    """``most``: characters of the result. With the variable ``continue_final_message``, it ends with the last message's content."""
+    """Renders a template to at most ``most`` characters. With ``continue_final_message``, the text ends in the last message's content."""
     try:
         continued = variables.pop("continue_final_message", False)
         if continued:
@@ -117,7 +117,7 @@ def main(cpu_s: float, memory_bytes: int, characters: int) -> None:
         with contextlib.suppress(ValueError, OSError):  # macOS refuses this limit. The one for CPU time still applies.
             resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
     for line in sys.stdin.buffer:
-        # Counts computing, not waiting, so a busy machine does not matter. The signal ends the process.
+        # The timer counts CPU time, so a busy machine does not matter. Its signal ends the process.
         signal.setitimer(signal.ITIMER_VIRTUAL, cpu_s)
         reply = render(**json.loads(line), most=characters)
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)

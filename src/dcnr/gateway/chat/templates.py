@@ -1,4 +1,4 @@
-"""Makes prompts of conversations, with the chat template of a model, or with a plain one if it has none."""
+"""Renders conversations into prompts, with the model's chat template, or with a plain one if it has none."""
 
 from __future__ import annotations
 
@@ -19,14 +19,13 @@ PLAIN = (
     "{% endfor %}"
     "{% if add_generation_prompt %}Assistant:{% endif %}"
 )
-"""For models without a chat template, which only continue texts."""
+"""The fallback template for base models, which have no chat template."""
 PLAIN_STOPS = ("\nUser:",)
-"""Such a model would also write what the user says next."""
+"""Stop strings for the fallback template: a base model would also write the user's next message."""
 
 
 class ChatTemplates:
-    """Runs templates in a child process (:mod:`~dcnr.gateway.chat.rendering`), which starts with the first one. Use it as an asynchronous context
-    manager."""
+    """Renders chat templates in a lazily started child process (:mod:`~.rendering`). Use it as an asynchronous context manager."""
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         self._limits = limits
@@ -45,7 +44,7 @@ class ChatTemplates:
         messages: Sequence[Mapping[str, Any]],
         variables: Mapping[str, Any] | None = None,
     ) -> str:
-        """The prompt. ``variables``: what templates read besides the messages, such as ``bos_token``.
+        """Renders a conversation. ``variables``: further inputs of the template, such as ``bos_token``.
 
         Raises :class:`UsageError` if the template refuses the conversation, is wrong, or takes too long.
         """
@@ -55,7 +54,7 @@ class ChatTemplates:
             try:
                 async with asyncio.timeout(self._limits.request_timeout_s):
                     reply = await self._call(request)
-            except BaseException as error:  # The next one would get the answer to this one.
+            except BaseException as error:  # The next call would get this one's reply.
                 await self._end()
                 if isinstance(error, TimeoutError):
                     raise Unavailable("the model's chat template was not finished in time: try again later") from error

@@ -1,7 +1,7 @@
-"""Answers of PNodes that no operator certifies, computed again by others.
+"""Audits of inference: other PNodes resample a random share of the responses of untrusted PNodes.
 
-Clients report what these PNodes have signed. It is drawn afterwards which answers are audited, so no PNode can know it. The rule is that of
-training (:func:`dcnr.trust.verdict.decided`), and so are the consequences: quarantine, and evidence that everybody can check.
+Clients report the signed receipts, and only then are responses drawn for an audit, so no PNode can predict it. The rule is that of training
+(:func:`dcnr.trust.verdict.decided`), and so are the consequences: quarantine, and evidence that everybody can check.
 """
 
 from __future__ import annotations
@@ -28,30 +28,30 @@ from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 
 AUDITORS_MOST = 4
-"""After so many auditors that all disagree, an audit ends without a result."""
+"""Number of auditors after whose disagreement an audit ends without a result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Resampled:
-    """What an auditor has drawn."""
+    """An auditor's signed receipt, with the tokens that it has resampled."""
 
     receipt: ResponseReceipt
     signed: m.Signed
 
 
 class ResponseAudits:
-    """See the module's docstring."""
+    """An orchestrator's audits of inference responses."""
 
     def __init__(self, effects: Effects, auditors: Auditors, models: ServedModels, admissions: Admissions) -> None:
         self._effects, self._auditors, self._models = effects, auditors, models
         self._admissions = admissions
         self._audited: set[Sha256] = set()
-        """Answers whose audits have not ended."""
+        """Ids of the responses whose audits are in progress."""
         self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
-        """What each auditor computes, and who waits for it."""
+        """Per busy auditor, the hash of the receipt that it resamples, and the callback for its reply."""
 
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
-        """A client has got this answer. Raises :class:`ProtocolError` if the PNode has not signed it."""
+        """Takes a client's report of a receipt, and may start an audit. Raises :class:`ProtocolError` if the PNode has not signed it."""
         effects, signed = self._effects, message.receipt
         response = ResponseReceipt.from_bytes(signed.body)
         response.check(signed, effects.verify)
@@ -77,7 +77,7 @@ class ResponseAudits:
         return m.AnswerReported()
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
-        """An auditor has computed an answer, or cannot."""
+        """Passes an auditor's result, or refusal, to the audit that waits for it."""
         if peer in self._asked and self._asked[peer][0] == message.answer:
             self._asked[peer][1](message)
 
@@ -100,7 +100,7 @@ class ResponseAudits:
                 continue
             results.append(computed)
             if not doubted and first_wrong(response, computed.receipt) >= 0:
-                # Nobody gets answers from it until this is decided.
+                # The PNode gets no requests until this is decided.
                 doubted = True
                 nodes.distrust(response.peer)
                 self._models.reconcile()
@@ -162,8 +162,8 @@ class ResponseAudits:
     async def _find_auditor(
         self, response: ResponseReceipt, served: ReplicaSet, asked: Sequence[PeerId], *, disputed: bool
     ) -> PeerId | None:
-        """Wait for a PNode that has the model and computes no other audit. The first one is trusted. In a dispute it can be anybody, but of
-        another operator than those before."""
+        """Waits for an idle auditor with the model. The first must be trusted; in a dispute any PNode of a further operator, or of none,
+        will do."""
         effects, nodes = self._effects, self._effects.nodes
         if len(asked) > AUDITORS_MOST:
             return None
@@ -187,7 +187,7 @@ class ResponseAudits:
             await effects.pause(effects.limits.heartbeat_interval_s)
 
     def _resample(self, auditor: PeerId, receipt: bytes) -> Asked[m.AnswerAudited | None]:
-        """``None`` = it is silent."""
+        """Sends a receipt to an auditor, and waits for the reply; ``None`` = the deadline has passed."""
 
         def ask(then: Callable[[m.AnswerAudited | None], None]) -> None:
             def over(reply: m.AnswerAudited | None) -> None:
@@ -204,7 +204,7 @@ class ResponseAudits:
     def _check_reply(
         self, response: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None
     ) -> _Resampled | None:
-        """``None`` = the auditor has not computed this answer."""
+        """Verifies an auditor's reply; ``None`` = it is not a valid resampling of this response."""
         if reply is None or not reply.receipt:
             return None
         signed = reply.receipt[0]
@@ -219,7 +219,7 @@ class ResponseAudits:
 
 
 def _serves(node: Node, response: ResponseReceipt) -> bool:
-    """Whether it has the model, and draws the same tokens."""
+    """Whether a PNode has a ready replica of the response's model, in the same serving class."""
     return any(
         (state.serving, state.serving_class, state.state) == (response.serving, response.serving_class, "ready")
         for state in node.servings

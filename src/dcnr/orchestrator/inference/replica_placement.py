@@ -1,4 +1,4 @@
-"""On which PNode a whole model answers questions, and why on none."""
+"""Chooses the PNode for a replica of a whole model, or explains why there is none."""
 
 from __future__ import annotations
 
@@ -15,31 +15,31 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.session.recipe import ANSWERS
 
 TYPICAL_TOKENS: Final = 100
-"""Tokens of a usual answer. Its duration, with the time until the first token, decides between PNodes."""
+"""Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
 _TOKEN_BYTES: Final = 200
-"""Of a token that is sent, with all that belongs to a message."""
+"""Bytes on the wire per streamed token, with the overhead of its message."""
 _DECODE_EFFICIENCY: Final = 0.1
-"""Assumed until a PNode has measured a speed: the part of its GFLOP/s that single tokens use, of which each reads all weights. It is the same
-for all PNodes, so it only weighs their speed against their latency."""
+"""Share of its GFLOP/s that a PNode is assumed to reach in decoding, where each token reads all weights, until a speed is measured. It is
+the same for all PNodes, so it only weighs their speed against their latency."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaNeeds:
-    """What a model needs on its PNode."""
+    """The requirements of one replica of a model version."""
 
     serving: str
-    """See :class:`~dcnr.protocol.messages.ServeModel`."""
+    """Id of the model version, as in :class:`~dcnr.protocol.messages.ServeModel`."""
     model: str
-    """Names the model and the precision, whatever the weights are: a speed is valid for all of them."""
+    """Key for measured speeds: the model and the precision, whatever the weights are."""
     size_bytes: int
-    """Least memory with which a PNode serves it."""
+    """Least memory with which a PNode can serve the model."""
     flops: int
-    """For one token."""
+    """Floating-point operations per token."""
     node_types: frozenset[str]
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
-    """Gives the tokens/s of one answer at a PNode: measured, or estimated from what others make of their speed."""
+    """Returns a function for a PNode's decode speed in tokens/s: measured, or estimated from its GFLOP/s and the speeds of others."""
     known = [
         node.speeds[need.model] / node.capabilities.gflops
         for node in effects.nodes.values()
@@ -57,8 +57,10 @@ def choose_pnode(
     *,
     trusted: bool = True,
 ) -> Node | str:
-    """The best PNode, or why there is none. ``without``: PNodes that answer already, or that a client cannot reach. ``failed``: why
-    others could not do it a moment ago. ``trusted``: see :func:`unfit`."""
+    """The best PNode for a new replica, or the reason why there is none.
+
+    ``without``: PNodes that have a replica, or that a client cannot reach. ``failed``: recent failures, with their reasons.
+    """
     obstacles: dict[str, int] = {}
     speed = speeds(need, effects)
     fit: list[tuple[tuple[bool, bool, float, PeerId], Node]] = []
@@ -84,8 +86,7 @@ def choose_pnode(
 
 
 def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = True) -> str:
-    """Why a PNode cannot answer, whatever it has done before, and however much memory it has; '' = it can. ``trusted``: it must be by an
-    operator, if there is a community."""
+    """Why a PNode cannot host a replica, apart from memory and recent failures, or ''. ``trusted``: refuse untrusted PNodes."""
     if node.leaving:
         return "paused, drained or about to end"
     if node.quarantine:

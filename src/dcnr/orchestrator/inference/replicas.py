@@ -1,8 +1,8 @@
-"""The PNodes that answer questions to a model: one that is fast and near, one of another machine, more while questions wait, and another one
-for each that is lost, paused or much slower than others.
+"""Scales and repairs the replicas of one model version.
 
-Nothing of this is logged. PNodes end by themselves what no orchestrator asks for any more, and each orchestrator decides alone, but they
-give the same model the same id (:attr:`ModelVersion.id`), so that a PNode loads it once for all of them.
+There is one on a fast and near PNode, a spare on another machine, more while requests wait, and a replacement for each that is lost, paused
+or much slower than others. None of this is logged: PNodes drop a replica whose lease no orchestrator renews. Each orchestrator decides
+alone, but all use the same id (:attr:`ModelVersion.id`), so that a PNode loads a model once for all of them.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ from dcnr.trust.responses import served_id
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ModelVersion:
-    """What answers are computed with."""
+    """A model with particular weights, precision and tokenizer, as replicas serve it."""
 
     owner: Owner
-    """A session, or what stands for one with the weights of a release."""
+    """The session whose checkpoint this is, or a stand-in for one that holds the weights of a release."""
     step: int
     manifest: CheckpointManifest
     precision: str
     tokenizer: TokenizerRef | None
     release: Release | None
-    """The one with these weights, or with which the session began."""
+    """The release with these weights, or from which the session started."""
     released: bool
-    """Whether they are those of the release, which never change."""
+    """Whether the weights are those of the release, which never change."""
 
     @cached_property
     def id(self) -> str:
-        """Digest of everything that decides about the answers. Releases with equal weights can differ in tokenizer and chat template."""
+        """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
         states = {vnode: state.sha256 for vnode, state in self.manifest.states.items()}
         return served_id(self.owner.written.id, self.owner.record.rewrites, states, self.precision, self.owner.id)
 
@@ -72,7 +72,7 @@ class ModelVersion:
 
     @property
     def context(self) -> int:
-        """Longest text in tokens."""
+        """Maximum sequence length in tokens."""
         return self.owner.served.definition.inputs[0].shape[0]
 
     @property
@@ -84,20 +84,20 @@ class ModelVersion:
 
 @dataclass(slots=True, kw_only=True)
 class Replica:
-    """A PNode that answers, or will when it has loaded the model, or its part of it."""
+    """One copy of a model, ready or loading, on one PNode or in pipeline stages on several."""
 
     serving: str
-    """See :class:`~dcnr.protocol.messages.ServeModel`."""
+    """Id under which the PNodes know this replica, as in :class:`~dcnr.protocol.messages.ServeModel`."""
     parts: tuple[m.ModelPart, ...] = ()
-    """If the model is split. The first one is that of the PNode that is asked."""
+    """The pipeline stages, if the model is split. The first one receives the requests."""
     hosts: dict[PeerId, Incarnation]
-    """This PNode, and those with other parts."""
+    """The PNodes of all stages, in order."""
     token: str
     begun_at: Instant
     asked_at: Instant
-    """When it was told last that the model is wanted."""
+    """Time of the last ``ServeModel`` message, which renews the replica's lease."""
     state: m.ServingState | None = None
-    """From its newest heartbeat, or from that of a PNode whose part is not ready."""
+    """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
 
     @property
     def ready(self) -> bool:
@@ -109,27 +109,27 @@ class Replica:
 
 
 def _capacity(replicas: Iterable[Replica]) -> int:
-    """Answers that they can write at once."""
+    """Number of requests that the replicas can run at once."""
     return sum(replica.state.slots for replica in replicas if replica.state)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class ReplicaSet:
-    """A model with certain weights, and its replicas. :meth:`reconcile` decides everything; it is called whenever something may have changed."""
+    """The replicas of one model version. :meth:`reconcile` takes all decisions; it is called whenever something may have changed."""
 
     effects: Effects
     weights: ModelVersion
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     reason: str = ""
-    """Why there is no replica."""
+    """The reason why no further replica could be added."""
     inherited_load: int = 0
-    """Answers that older weights are writing. There must be room for as many before these take their place."""
+    """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
-    """PNodes that could not do it, until when they are not asked again, and why."""
+    """PNodes on which a replica failed: the end of their backoff, and the reason."""
     _avoided: dict[PeerId, Instant] = field(default_factory=dict)
-    """PNodes that did not answer a client, until when others are needed beside them."""
+    """PNodes that did not respond to a client, each with the time until which its replica does not count."""
     _needed_at: Instant = Instant(0.0)
-    """When all replicas were needed for the last time."""
+    """The last time at which the load needed all replicas."""
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
 
@@ -143,7 +143,7 @@ class ReplicaSet:
 
     @property
     def sufficient(self) -> bool:
-        """Whether they can take the place of older ones: there is room for all answers, or no PNode that will soon add some."""
+        """Whether this set can replace an older one: it has capacity for that one's requests, or will not soon gain any."""
         ready = [replica for replica in self.replicas.values() if replica.ready]
         begun = [replica.begun_at for replica in self.replicas.values() if not replica.ready]
         growing = any(self.effects.now - at < self.effects.limits.serving_retry_s for at in begun)
@@ -155,21 +155,21 @@ class ReplicaSet:
 
     @property
     def failing(self) -> bool:
-        """No PNode can load these weights, for example because their objects were deleted."""
+        """Whether no PNode can load these weights, for example because their objects were deleted."""
         return not self.replicas and bool(self._failed)
 
     def avoid(self, peers: Collection[PeerId]) -> None:
-        """A client gets no answers from these PNodes."""
+        """Records that a client gets no responses from these PNodes."""
         for peer in peers:
             if peer in self.effects.nodes:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
 
     def release(self) -> None:
-        """Nobody needs the model here. Its PNodes keep it for a while, so that the next question finds it."""
+        """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
         self.weights.owner.commits.held.remove(self.weights.step)
 
     def end(self) -> None:
-        """Other weights have taken its place. What was begun is answered to the end."""
+        """Ends all replicas, because newer weights have taken over. Their open requests are finished."""
         for peer in list(self.replicas):
             self._dismiss(peer, "newer weights are ready")
         self.release()
@@ -191,7 +191,7 @@ class ReplicaSet:
             for peer in [peer for peer in self.replicas if self._leaves(peer)]:
                 self._dismiss(peer, "it is paused or leaves")
         loading = [replica.begun_at for replica in staying.values() if not replica.ready]
-        # Another one may load it faster. More than two would only share the lines of those that have the weights.
+        # Another PNode may load faster. More than two would only share the uplinks of the peers that have the weights.
         if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
             return
         waiting = all(replica.state and replica.state.waiting for replica in ready.values())
@@ -211,7 +211,7 @@ class ReplicaSet:
         return any(self.effects.nodes[host].leaving for host in self.replicas[peer].hosts)
 
     def _refresh(self, peer: PeerId) -> None:
-        """Take what the PNode has reported, and tell it again what is wanted."""
+        """Updates a replica from the heartbeats of its hosts, drops it if it has failed, and renews its lease."""
         effects, replica = self.effects, self.replicas[peer]
         states: list[m.ServingState | None] = []
         for host, incarnation in replica.hosts.items():
@@ -228,7 +228,7 @@ class ReplicaSet:
                 return
             state = next((state for state in node.servings if state.serving == replica.serving), None)
             if state is not None and state.state == "ending" and not node.leaving:
-                # It can begin again when the last answers are finished, which may take minutes.
+                # It can only restart after its last requests, which may take minutes.
                 del replica.hosts[host]
                 self._dismiss(peer, state.reason or "it has ended by itself")
                 return
@@ -249,14 +249,13 @@ class ReplicaSet:
             self._send_serve(replica)
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
-        """Load the model on a PNode that is much faster, or of another machine than all others; or end the slowest replica that was not needed
-        for a while."""
+        """Adds a replica on a much faster PNode or a spare on a second machine, or ends the slowest one if it was not needed for a while."""
         effects, need = self.effects, self.weights.need
         speed = speeds(need, effects)
         trusted = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
         order = sorted(ready, key=lambda peer: (peer not in trusted, -speed(effects.nodes[peer]), peer))
         beside = effects.nodes.beside(order[0])
-        # To load a model can take a minute, for which all answers would wait if the only machine with it were lost.
+        # Loading can take a minute, for which all requests would wait if the only machine with a replica were lost.
         spare = next((peer for peer in order if peer in trusted and peer not in beside), None)
         extra = [peer for peer in order[1:] if peer != spare]
         room = _capacity(replica for peer, replica in ready.items() if peer not in extra[-1:])
@@ -277,13 +276,12 @@ class ReplicaSet:
                 self._add(candidate)
 
     def _recent_failures(self) -> dict[PeerId, str]:
-        """Why PNodes could not do it a moment ago."""
+        """The failure reasons of the PNodes that are still in their backoff."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
         return {peer: why for peer, (_, why) in self._failed.items()}
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:
-        """Let one of these PNodes load the model for an audit, because none of them has it. It is ended later like others that are not needed.
-        ``False`` = none can."""
+        """Adds a replica for an audit on one of these PNodes, if possible. It is ended later like any other that is not needed."""
         without = {*self.replicas, *(peer for peer in self.effects.nodes if peer not in suitable)}
         candidate = choose_pnode(self.weights.need, self.effects, without, {}, trusted=False)
         if isinstance(candidate, Node):
@@ -291,8 +289,8 @@ class ReplicaSet:
         return isinstance(candidate, Node)
 
     def _best(self) -> Node | tuple[m.ModelPart, ...] | str:
-        """Of the PNodes that are no replicas; if there is no replica, also several that can do it together. Where certified ones do not
-        suffice, it is another one."""
+        """Where to add a replica: a trusted PNode, else pipeline stages if there is no replica yet, else an untrusted PNode; or why
+        nowhere."""
         weights, failed = self.weights, self._recent_failures()
         candidate = choose_pnode(weights.need, self.effects, {*self.replicas, *self._avoided}, failed)
         if isinstance(candidate, str) and self._avoided and not self.replicas:
@@ -316,7 +314,7 @@ class ReplicaSet:
         if isinstance(candidate, Node):
             serving, hosts = self.weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
         else:
-            # What such a process has cached fits to the others of the same start only.
+            # The KV caches of stages only match if they were started together, so each start gets its own id.
             parts, serving = candidate, effects.draw_key()
             hosts = {part.host.peer: part.host.incarnation for part in parts}
         peer = next(iter(hosts))

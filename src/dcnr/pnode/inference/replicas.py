@@ -1,4 +1,4 @@
-"""The models for which this PNode answers questions: whether there is memory, who may ask, and how long they are needed."""
+"""The replicas that this PNode hosts: their memory, the access tokens of their clients, and their leases from orchestrators."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ class _LocalReplica:
     reserved_bytes: int
     cache_bytes: int
     status: Served
-    """How its process is."""
+    """The newest state that the replica's serving process has reported."""
     leases: dict[PeerId, Instant] = field(default_factory=dict)
-    """Orchestrators that need it, each until then."""
+    """Per orchestrator that needs the replica, the time at which its lease expires."""
     tokens: dict[PeerId, tuple[str, ...]] = field(default_factory=dict)
     permitted: Permit | None = None
     source: PeerId = PeerId("")
-    """From whom the weights come."""
+    """The orchestrator from which the weights are downloaded."""
     read: str = ""
-    """Newest token for them."""
+    """Newest access token for downloading the weights."""
     ending: str = ""
-    """Why it answers nothing new."""
+    """The reason why the replica accepts no new requests; '' = it does."""
     restarts: int = 0
     tokens_per_s: float = 0.0
-    """As it was measured when its process was ready."""
+    """Decode speed, as measured when the serving process became ready."""
 
     @property
     def failed(self) -> bool:
@@ -50,7 +50,7 @@ class _LocalReplica:
 
 
 class LocalReplicas:
-    """``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
+    """The state machine of a PNode's replicas. ``announce`` tells the orchestrators of a change. Effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -72,11 +72,11 @@ class LocalReplicas:
         return any(not model.failed for model in self._models.values())
 
     def weights(self) -> set[Sha256]:
-        """The objects of all models here."""
+        """The hashes of the weight files of all replicas here."""
         return {state.sha256 for model in self._models.values() for state in model.message.states}
 
     def neighbours(self) -> set[PeerId]:
-        """PNodes to which parts of models here send what they compute."""
+        """The PNodes with the next pipeline stage of each split model here."""
         peers = set()
         for model in self._models.values():
             hosts = [part.host.peer for part in model.message.parts]
@@ -103,14 +103,14 @@ class LocalReplicas:
         )
 
     def activity(self) -> tuple[m.ServingState, ...]:
-        """For the volunteer, who does not want to hear of every change of the speed."""
+        """The replicas' states for the volunteer's display, with a fixed speed, so that it does not report every change of that."""
         speeds = (model.tokens_per_s for model in self._models.values())
         return tuple(replace(state, tokens_per_s=speed) for state, speed in zip(self.states(), speeds, strict=True))
 
     # --- orchestrators' messages ---------------------------------------------------------------------------------
 
     def serve(self, now: Instant, peer: PeerId, message: m.ServeModel, away: str) -> None:
-        """``away``: why this PNode takes nothing new; '' = it does."""
+        """Starts a replica, or renews its lease. ``away``: why this PNode takes nothing new; '' = it does."""
         model = self._models.get(message.serving)
         if model is None:
             if away:
@@ -186,7 +186,7 @@ class LocalReplicas:
                 self._restarted(SessionId(""), f"{event.reason}, while serving {model.message.name!r}")
             if (
                 before.state == "ready"
-                and not model.message.parts  # The other ones cannot go on without what this one had cached.
+                and not model.message.parts  # The other stages cannot continue without this one's KV cache.
                 and model.leases
                 and not model.ending
                 and model.restarts < self._limits.serving_restarts
@@ -207,7 +207,7 @@ class LocalReplicas:
     # --- time ----------------------------------------------------------------------------------------------------
 
     def skip(self, gap_s: float) -> None:
-        """This process was paused, so that time does not count."""
+        """Extends all leases by the time for which this process was suspended."""
         for model in self._models.values():
             model.leases = {peer: Instant(until + gap_s) for peer, until in model.leases.items()}
 
@@ -215,7 +215,7 @@ class LocalReplicas:
         return [until for model in self._models.values() if not model.ending for until in model.leases.values()]
 
     def time_passed(self, now: Instant, away: str) -> None:
-        """End what is not needed any more, and everything if this PNode hands over what it hosts."""
+        """Ends replicas without a lease, or all if this PNode is leaving, and passes changed access tokens to the others."""
         limits = self._limits
         for serving, model in list(self._models.items()):
             model.leases = {peer: until for peer, until in model.leases.items() if until > now}
