@@ -12,7 +12,8 @@ from dcnr.ids import Epoch, Instance, PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
-from dcnr.orchestrator.session.adoption import Adoption, Standing, standing, untouched
+from dcnr.orchestrator.pipeline.strategy import stage_progress
+from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
@@ -42,18 +43,18 @@ def loss(step: int, microbatch: int) -> m.Loss:
     )
 
 
-def of(a: m.Adopted, b: m.Adopted, losses: range, *, committed: int = 0) -> Standing | None:
+def of(a: m.Adopted, b: m.Adopted, losses: range, *, committed: int = 0) -> HostProgress | None:
     said = [(B, loss(step, microbatch)) for step in losses for microbatch in range(MICROBATCHES)]
     adoption = Adoption(waiting=set(), until=Instant(0.0), answers={A: a, B: b}, reports=[*said])
-    return standing(adoption, machine(), committed, STATEFUL)
+    return stage_progress(adoption, machine(), committed)
 
 
 def test_hosts_that_are_equally_far() -> None:
     a = adopted(3, kept_from=4, open_microbatches=((4, 0),), scales=((2, 0.5),))
     b = adopted(3, kept_from=2, open_microbatches=((4, 1),), scales=((2, 0.5), (3, 0.25)))
     found = of(a, b, range(1, 5))
-    assert found == Standing(
-        done_step=3, last_opened=(4, 1), losses={1: 3.0, 2: 5.0, 3: 7.0}, scales={2: 0.5, 3: 0.25}, snapshot_at=0
+    assert found == HostProgress(
+        done_step=3, last_opened=(4, 1), losses={1: 3.0, 2: 5.0, 3: 7.0}, scales={2: 0.5, 3: 0.25}
     )
 
 
@@ -81,9 +82,7 @@ def test_a_loss_that_nobody_says_again_means_to_go_back(missing: range) -> None:
 
 def test_a_snapshot_goes_on_where_all_that_hold_states_plan_the_same() -> None:
     def at(a: int, b: int) -> int:
-        found = of(adopted(0, snapshot_at=a), adopted(0, snapshot_at=b), range(0))
-        assert found is not None
-        return found.snapshot_at
+        return taken_over(adopted(0, snapshot_at=a), adopted(0, snapshot_at=b)).snapshot_at(STATEFUL)
 
     assert at(2, 2) == 2
     assert at(2, 0) == at(2, 4) == 0
@@ -93,9 +92,7 @@ def test_a_host_without_states_has_no_say_in_a_snapshot() -> None:
     adoption = Adoption(
         waiting=set(), until=Instant(0.0), answers={A: adopted(0, snapshot_at=2), B: adopted(0, versions=())}
     )
-    found = standing(adoption, machine(), 0, frozenset({A}))
-    assert found is not None
-    assert found.snapshot_at == 2
+    assert adoption.snapshot_at({A}) == 2
 
 
 @given(
@@ -112,8 +109,8 @@ def test_whatever_is_told_of_a_step_is_complete(
     answers = {peer: adopted(version, kept_from=first) for peer, version, first in zip((A, B), far, kept, strict=True)}
     said = {(step, microbatch) for step in range(1, STEPS) for microbatch in range(MICROBATCHES)} - unsaid
     reports: list[tuple[PeerId, m.Message]] = [(B, loss(*key)) for key in sorted(said) * (1 + repeated)]
-    found = standing(
-        Adoption(waiting=set(), until=Instant(0.0), answers=answers, reports=reports), machine(), committed, STATEFUL
+    found = stage_progress(
+        Adoption(waiting=set(), until=Instant(0.0), answers=answers, reports=reports), machine(), committed
     )
     done = max(committed, *(first - 1 for first in kept))
     needed = {(step, microbatch) for step in range(committed + 1, done + 1) for microbatch in range(MICROBATCHES)}

@@ -9,9 +9,9 @@ import pytest
 
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
 from dcnr.machine import Instant
-from dcnr.orchestrator.data_parallel.assignment import Order, StepWork
-from dcnr.orchestrator.data_parallel.load_balancing import Pace, Quota, hand_out
-from dcnr.orchestrator.data_parallel.weight_versions import Versions
+from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WorkOrder
+from dcnr.orchestrator.data_parallel.load_balancing import Quota, Throughput, assign_microbatches
+from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import microbatches, ranges
 
@@ -24,12 +24,12 @@ SLICE = m.Slice(sha256=Sha256("5" * 64), size_bytes=1)
 class Contributor:
     """What a PNode does with an order: it adds what it has computed, if that is still wanted."""
 
-    order: Order = field(default_factory=lambda: Order(sum=1, compute=(), repeat=(), deliver=()))
+    order: WorkOrder = field(default_factory=lambda: WorkOrder(sum=1, compute=(), repeat=(), deliver=()))
     number: int = 0
     computed: set[int] = field(default_factory=set)
     sums: dict[int, set[int]] = field(default_factory=dict)
 
-    def follow(self, order: Order, number: int) -> None:
+    def follow(self, order: WorkOrder, number: int) -> None:
         if number > self.number:
             self.order, self.number = order, number
             for forgotten in [n for n in self.sums if n < order.sum and n not in order.deliver]:
@@ -62,12 +62,12 @@ class Contributor:
 def test_complete_sums_have_each_microbatch_once(seed: int) -> None:
     """Contributors come, go and come back, some are slow, messages are late, and sums of those that have gone may not arrive."""
     draw = random.Random(seed)
-    work, count = StepWork(1, draw.choice((1, 5, 16)), 1), 0
+    work, count = MicrobatchAssignment(1, draw.choice((1, 5, 16)), 1), 0
     peers = {peer: Contributor() for peer in (A, B, C)[: draw.choice((1, 2, 3))]}
     speeds = {peer: draw.choice((0.05, 0.5, 1.0)) for peer in peers}
-    orders: list[tuple[PeerId, Order, int]] = []
+    orders: list[tuple[PeerId, WorkOrder, int]] = []
     reports: list[tuple[PeerId, int, list[m.Sum], set[int]]] = []
-    paces = {peer: Pace(seconds=1.0, upload_s=draw.choice((0.0, 0.0, 3.0))) for peer in peers}
+    paces = {peer: Throughput(seconds=1.0, upload_s=draw.choice((0.0, 0.0, 3.0))) for peer in peers}
     for now in range(2000):
         trouble = now < 300
         for peer, one in peers.items():
@@ -86,11 +86,11 @@ def test_complete_sums_have_each_microbatch_once(seed: int) -> None:
                     peers[peer] = Contributor(number=one.number)  # Its process has ended.
         while reports and draw.random() < 0.7:
             peer, number, said, computed = reports.pop(0)
-            if peer not in work.parts:
+            if peer not in work.workloads:
                 work.join(peer, said)
             else:
-                assert work.heard(peer, number, said, computed)
-        hand_out(work, paces, set(work.parts), Instant(float(now)))
+                assert work.record(peer, number, said, computed)
+        assign_microbatches(work, paces, set(work.workloads), Instant(float(now)))
         for peer in list(work.changed):
             count += 1
             orders.append((peer, work.order(peer), count))
@@ -105,33 +105,33 @@ def test_complete_sums_have_each_microbatch_once(seed: int) -> None:
     raise AssertionError("the step does not end")
 
 
-def given(work: StepWork, peer: PeerId) -> tuple[int, ...]:
+def given(work: MicrobatchAssignment, peer: PeerId) -> tuple[int, ...]:
     return microbatches(work.order(peer).compute, work.count) or ()
 
 
 def test_a_repeated_microbatch_moves_only_if_the_first_one_has_not_added_it() -> None:
     for added in (False, True):
-        work = StepWork(1, 1, 1)
+        work = MicrobatchAssignment(1, 1, 1)
         work.join(A)
         work.join(B)
         work.give(A, 1)
         work.repeat(B, 0)
-        assert work.heard(B, 1, [], [0])
+        assert work.record(B, 1, [], [0])
         assert given(work, A) == given(work, B) == ()
         work.ordered(A, 2)
         here = [m.Sum(number=1, microbatches=((0, 0),))] if added else []
-        assert work.heard(A, 1, [], [])  # It has not heard of it yet.
+        assert work.record(A, 1, [], [])  # It has not heard of it yet.
         assert given(work, B) == ()
-        assert work.heard(A, 2, here, [])
+        assert work.record(A, 2, here, [])
         assert (given(work, A), given(work, B)) == (((0,), ()) if added else ((), (0,)))
 
 
 def test_who_comes_back_in_the_same_step_begins_anew() -> None:
-    work = StepWork(1, 4, 1)
+    work = MicrobatchAssignment(1, 4, 1)
     work.join(A)
     work.give(A, 2)
     sums = [m.Sum(number=1, microbatches=((0, 1),))]
-    assert work.heard(A, 1, sums, [0, 1])
+    assert work.record(A, 1, sums, [0, 1])
     work.lost(A)
     assert work.waiting == [0, 1, 2, 3]
     work.join(A, sums)
@@ -140,7 +140,7 @@ def test_who_comes_back_in_the_same_step_begins_anew() -> None:
 
 def test_who_comes_back_adds_to_no_sum_that_it_still_fills() -> None:
     """It had not heard that it counted as lost, and adds what its old order has named."""
-    work = StepWork(1, 2, 1)
+    work = MicrobatchAssignment(1, 2, 1)
     work.join(A)
     work.give(A, 1)
     work.lost(A)
@@ -149,18 +149,18 @@ def test_who_comes_back_adds_to_no_sum_that_it_still_fills() -> None:
 
 
 def test_what_was_repeated_before_it_came_back_is_not_awaited_again() -> None:
-    work = StepWork(1, 3, 1)
+    work = MicrobatchAssignment(1, 3, 1)
     work.join(A, [m.Sum(number=1, microbatches=((0, 0),))], [0, 2])
     work.give(A, 1)
     work.repeat(A, 2)
-    assert work.parts[A].unfinished() == [0]
-    assert work.heard(A, 1, [m.Sum(number=2, microbatches=((0, 0),))], [0])
+    assert work.workloads[A].unfinished() == [0]
+    assert work.record(A, 1, [m.Sum(number=2, microbatches=((0, 0),))], [0])
     work.give(A, 2)
-    assert work.parts[A].unfinished() == [1]
+    assert work.workloads[A].unfinished() == [1]
 
 
 def test_a_new_owner_takes_sums_that_do_not_overlap() -> None:
-    work = StepWork(1, 4, 1)
+    work = MicrobatchAssignment(1, 4, 1)
     work.join(A, [m.Sum(number=1, microbatches=((0, 1),))], take=True)
     work.join(B, [m.Sum(number=3, microbatches=((1, 2),))], take=True)
     assert work.waiting == [2, 3]
@@ -168,18 +168,18 @@ def test_a_new_owner_takes_sums_that_do_not_overlap() -> None:
 
 
 def test_a_contributor_that_adds_what_it_was_not_given_is_noticed() -> None:
-    work = StepWork(1, 4, 1)
+    work = MicrobatchAssignment(1, 4, 1)
     work.join(A)
     work.give(A, 1)
-    assert not work.heard(A, 1, [m.Sum(number=1, microbatches=((0, 1),))], [0, 1])
+    assert not work.record(A, 1, [m.Sum(number=1, microbatches=((0, 1),))], [0, 1])
 
 
 def test_who_has_no_weights_gets_nothing_and_the_fast_get_more() -> None:
-    work = StepWork(1, 64, 1)
+    work = MicrobatchAssignment(1, 64, 1)
     for peer in (A, B, C):
         work.join(peer)
-    paces = {A: Pace(seconds=1.0), B: Pace(seconds=4.0), C: Pace(seconds=1.0)}
-    hand_out(work, paces, {A, B}, Instant(0.0))
+    paces = {A: Throughput(seconds=1.0), B: Throughput(seconds=4.0), C: Throughput(seconds=1.0)}
+    assign_microbatches(work, paces, {A, B}, Instant(0.0))
     counts = [len(given(work, peer)) for peer in (A, B, C)]
     assert counts[0] > 2 * counts[1] > 0 == counts[2]
 
@@ -187,39 +187,41 @@ def test_who_has_no_weights_gets_nothing_and_the_fast_get_more() -> None:
 def test_who_would_make_the_step_longer_by_its_line_gets_nothing() -> None:
     """The other one computes 64 microbatches alone in 64 s."""
     for upload_s, takes_part in ((50.0, True), (70.0, False)):
-        work = StepWork(1, 64, 1)
+        work = MicrobatchAssignment(1, 64, 1)
         work.join(A)
         work.join(B)
-        hand_out(work, {A: Pace(seconds=1.0), B: Pace(seconds=1.0, upload_s=upload_s)}, {A, B}, Instant(0.0))
+        assign_microbatches(
+            work, {A: Throughput(seconds=1.0), B: Throughput(seconds=1.0, upload_s=upload_s)}, {A, B}, Instant(0.0)
+        )
         assert bool(given(work, B)) == takes_part
         assert len(given(work, A)) > 4 * len(given(work, B))
 
 
 def test_the_sum_of_an_auditor_does_not_count_and_takes_no_other_microbatch() -> None:
-    work, paces = StepWork(1, 2, 1), {A: Pace(seconds=1.0), B: Pace(seconds=1.0)}
+    work, paces = MicrobatchAssignment(1, 2, 1), {A: Throughput(seconds=1.0), B: Throughput(seconds=1.0)}
     work.join(A)
     work.join(B)
     work.give(A, 1)
     share = work.audit(B, ((0, 0),))
-    hand_out(work, paces, {B}, Instant(0.0))
+    assign_microbatches(work, paces, {B}, Instant(0.0))
     assert (given(work, B), work.waiting) == ((0,), [1])
-    assert work.heard(B, 1, [m.Sum(number=1, microbatches=((0, 0),))], [0])
+    assert work.record(B, 1, [m.Sum(number=1, microbatches=((0, 0),))], [0])
     work.close(B)
-    assert work.heard(B, 2, [m.Sum(number=1, microbatches=((0, 0),), slices=(SLICE,))], [0])
+    assert work.record(B, 2, [m.Sum(number=1, microbatches=((0, 0),), slices=(SLICE,))], [0])
     assert [each.audit for each in work.written] == [True]
     work.lost(A)
     work.end_audit(B, share)
     work.give(B, 2)
-    assert (work.order(B).deliver, work.parts[B].unfinished(), work.complete) == ((), [0, 1], False)
+    assert (work.order(B).deliver, work.workloads[B].unfinished(), work.complete) == ((), [0, 1], False)
 
 
 def test_contributors_that_answer_but_compute_nothing_do_not_hold_up_the_step() -> None:
-    work, peers, number = StepWork(1, 6, 1), {peer: Contributor() for peer in (A, B, C)}, 0
-    paces = {peer: Pace(seconds=1.0) for peer in peers}
+    work, peers, number = MicrobatchAssignment(1, 6, 1), {peer: Contributor() for peer in (A, B, C)}, 0
+    paces = {peer: Throughput(seconds=1.0) for peer in peers}
     for peer in peers:
         work.join(peer)
     for now in range(100):
-        hand_out(work, paces, set(peers), Instant(float(now)))
+        assign_microbatches(work, paces, set(peers), Instant(float(now)))
         for peer in list(work.changed):
             number += 1
             peers[peer].follow(work.order(peer), number)
@@ -227,16 +229,20 @@ def test_contributors_that_answer_but_compute_nothing_do_not_hold_up_the_step() 
         peers[C].compute()
         paces[C].measured(1.0, Instant(float(now)))
         for peer, one in peers.items():
-            assert work.heard(peer, one.number, one.said(), one.computed)
+            assert work.record(peer, one.number, one.said(), one.computed)
     assert work.complete
 
 
 def test_newcomers_together_get_no_more_than_their_quota() -> None:
-    work = StepWork(1, 64, 1)
+    work = MicrobatchAssignment(1, 64, 1)
     for peer in (B, C, A):
         work.join(peer)
-    hand_out(
-        work, {peer: Pace(seconds=1.0) for peer in (A, B, C)}, {A, B, C}, Instant(0.0), Quota(peers={B, C}, most=12)
+    assign_microbatches(
+        work,
+        {peer: Throughput(seconds=1.0) for peer in (A, B, C)},
+        {A, B, C},
+        Instant(0.0),
+        Quota(peers={B, C}, most=12),
     )
     assert len(given(work, B)) + len(given(work, C)) == 12
     assert given(work, A)
@@ -244,24 +250,24 @@ def test_newcomers_together_get_no_more_than_their_quota() -> None:
 
 def test_a_sum_stays_open_for_what_is_repeated() -> None:
     """A second sum would take as long on the line as the first one."""
-    work, paces = StepWork(1, 2, 1), {A: Pace(seconds=9.0), B: Pace(seconds=1.0)}
+    work, paces = MicrobatchAssignment(1, 2, 1), {A: Throughput(seconds=9.0), B: Throughput(seconds=1.0)}
     for peer in (A, B):
         work.join(peer)
         work.give(peer, 1)
-    assert work.heard(B, 1, [m.Sum(number=1, microbatches=((1, 1),))], [1])
-    hand_out(work, paces, {A, B}, Instant(1.0))
+    assert work.record(B, 1, [m.Sum(number=1, microbatches=((1, 1),))], [1])
+    assign_microbatches(work, paces, {A, B}, Instant(1.0))
     assert (work.order(B).repeat, work.order(B).deliver) == (((0, 0),), ())
-    assert work.heard(A, 1, [m.Sum(number=1, microbatches=((0, 0),))], [0])
-    hand_out(work, paces, {A, B}, Instant(1.5))
+    assert work.record(A, 1, [m.Sum(number=1, microbatches=((0, 0),))], [0])
+    assign_microbatches(work, paces, {A, B}, Instant(1.5))
     assert (work.order(B).repeat, work.order(B).deliver) == ((), (1,))
 
 
 @pytest.mark.parametrize("slices", [(SLICE, SLICE), (m.Slice(sha256=Sha256("../key"), size_bytes=1),)])
 def test_slices_that_others_could_not_use_are_not_passed_on(slices: tuple[m.Slice, ...]) -> None:
-    work = StepWork(1, 1, 1)
+    work = MicrobatchAssignment(1, 1, 1)
     work.join(A)
     work.give(A, 1)
-    assert not work.heard(A, 1, [m.Sum(number=1, microbatches=((0, 0),), slices=slices)], [0])
+    assert not work.record(A, 1, [m.Sum(number=1, microbatches=((0, 0),), slices=slices)], [0])
     assert not work.written
 
 
@@ -278,33 +284,33 @@ def published(step: int, version: str, *, complete: bool = False, change: bool =
 
 
 def test_the_way_to_the_newest_weights() -> None:
-    versions = Versions(3)
-    assert versions.heard(UPDATER, published(0, "v0", complete=True, change=False), UPDATERS)
+    versions = WeightVersions(3)
+    assert versions.record(UPDATER, published(0, "v0", complete=True, change=False), UPDATERS)
     for step in range(1, 6):
-        assert versions.heard(UPDATER, published(step, f"v{step}"), UPDATERS)
-        assert versions.heard(UPDATER, published(step, f"v{step}"), UPDATERS) is None
-    assert [w.step for w in versions.way("v2") or ()] == [3, 4, 5]
-    assert versions.way("v5") == ()
-    assert versions.way("") is versions.way("v1") is None  # The complete weights are too old.
-    versions.heard(UPDATER, published(5, "v5", complete=True), UPDATERS)
-    assert [(w.step, w.complete) for w in versions.way("") or ()] == [(5, True)]
+        assert versions.record(UPDATER, published(step, f"v{step}"), UPDATERS)
+        assert versions.record(UPDATER, published(step, f"v{step}"), UPDATERS) is None
+    assert [w.step for w in versions.path("v2") or ()] == [3, 4, 5]
+    assert versions.path("v5") == ()
+    assert versions.path("") is versions.path("v1") is None  # The complete weights are too old.
+    versions.record(UPDATER, published(5, "v5", complete=True), UPDATERS)
+    assert [(w.step, w.complete) for w in versions.path("") or ()] == [(5, True)]
     assert versions.is_near("v4")
     assert not versions.is_near("")
 
 
 def test_weights_that_only_a_lost_updater_had_are_not_named() -> None:
-    versions = Versions(3)
-    versions.heard(A, published(0, "v0", complete=True, change=False), [A, B])
-    versions.heard(B, published(0, "v0", change=False), [A, B])
-    assert versions.way("")
+    versions = WeightVersions(3)
+    versions.record(A, published(0, "v0", complete=True, change=False), [A, B])
+    versions.record(B, published(0, "v0", change=False), [A, B])
+    assert versions.path("")
     versions.agreed([B])
-    assert versions.way("") is None
+    assert versions.path("") is None
 
 
 def test_two_updaters_have_to_agree() -> None:
-    versions, both = Versions(3), [A, B]
-    assert versions.heard(A, published(0, "one", complete=True), both) is None
+    versions, both = WeightVersions(3), [A, B]
+    assert versions.record(A, published(0, "one", complete=True), both) is None
     assert not versions.differ(both)
-    assert versions.heard(B, published(0, "other", complete=True), both) is None
+    assert versions.record(B, published(0, "other", complete=True), both) is None
     assert versions.differ(both)
     assert versions.agreed([A]) is not None

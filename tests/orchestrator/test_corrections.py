@@ -26,4 +26,4 @@ def test_the_initial_state_counts_while_it_is_near(
         state=SimpleNamespace(commits=[SimpleNamespace(step=step) for step in commits]),
         recipe=SimpleNamespace(checkpoint_every=checkpoint_every),
     )
-    assert Corrections(owner).kept(3) == expected
+    assert Corrections(owner, None, None).kept(3) == expected

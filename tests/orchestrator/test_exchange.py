@@ -11,9 +11,9 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
-from dcnr.orchestrator.data_parallel.broadcast import Passing
-from dcnr.orchestrator.data_parallel.reduction import Adding
-from dcnr.orchestrator.data_parallel.transfers import Orders, Patience
+from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
+from dcnr.orchestrator.data_parallel.reduction import TreeReduction
+from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import joined
 
@@ -31,10 +31,10 @@ class Network:
         self.random = random.Random(seed)
         self.homes = {PeerId(f"p{number}"): set() for number in range(count)}
         self.now = 0.0
-        self.orders = Orders(
+        self.orders = TransferOrders(
             lambda peer: m.Neighbour(peer=peer, incarnation=Incarnation(boot=1, nonce=""), addresses=()),
             lambda: self.now,
-            Patience(send_s=100.0, get_s=10.0, add_s=1.0),
+            OrderTimeouts(send_s=100.0, get_s=10.0, add_s=1.0),
         )
         self.open = {}
         self.sent, self.received = Counter(), Counter()
@@ -53,7 +53,7 @@ class Network:
     def reachable(self, peer):
         return peer not in self.hidden
 
-    def adders(self):
+    def reducers(self):
         return [peer for peer in self.homes if self.reachable(peer)]
 
     def void(self, microbatches):
@@ -91,7 +91,7 @@ class Network:
             source, target = (peer, order.peer.peer) if kind == "send" else (order.peer.peer, peer)
             assert self.reachable(order.peer.peer)
             outcome = m.Outcome(number=order.number, failure=self.transfer(source, target, order.object.sha256))
-        self.orders.heard(peer, m.Exchanged(session=SESSION, epoch=EPOCH, outcomes=(outcome,)))
+        self.orders.handle(peer, m.Exchanged(session=SESSION, epoch=EPOCH, outcomes=(outcome,)))
         return True
 
     def transfer(self, source, target, sha256):
@@ -112,7 +112,9 @@ class Step:
 
     def __init__(self, network, slices, limits=LIMITS, senders=0):
         self.network, self.slices, self.count = network, slices, len(network.homes)
-        self.adding = Adding(network, network.orders, limits, number=1, slices=slices, senders=senders or self.count)
+        self.adding = TreeReduction(
+            network, network.orders, limits, number=1, shards=slices, senders=senders or self.count
+        )
         for number, peer in enumerate(network.homes):
             self.write(peer, ((number, number),))
 
@@ -243,7 +245,7 @@ def test_what_was_received_is_deleted_after_the_step() -> None:
     step = Step(network, 2)
     step.run()
     step.adding.end()
-    network.run_one(Passing(network, network.orders, LIMITS))
+    network.run_one(WeightBroadcast(network, network.orders, LIMITS))
     assert network.homes["p0"] == {named(slice, ((0, 0),)).sha256 for slice in range(2)}
 
 
@@ -251,7 +253,7 @@ def test_what_was_received_is_deleted_after_the_step() -> None:
 
 
 def spread(network, slices):
-    passing = Passing(network, network.orders, LIMITS)
+    passing = WeightBroadcast(network, network.orders, LIMITS)
     weights = m.Weights(step=1, version="b", before="a", slices=tuple(named(slice) for slice in range(slices)))
     for peer, home in network.homes.items():
         if peer in network.updaters():

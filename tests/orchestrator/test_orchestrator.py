@@ -157,7 +157,7 @@ def test_a_host_of_a_pipeline_cannot_blame_members_for_ever() -> None:
         session=session, instance=Instance(2), vnode=VNodeId("output"), step=2, microbatch=0, cause="member", reason=""
     )  # fmt: skip
     stage.world.deliver(stage.orchestrator, Received(peer=host.peer, incarnation=host.incarnation, message=failed))
-    assert [step for step, _ in stage.orchestrator.machine._sessions.owners[session].failures.known()] == [2]
+    assert [step for step, _ in stage.orchestrator.machine._sessions.owners[session].placing.known_failures()] == [2]
 
 
 # --- registering --------------------------------------------------------------------------------------------

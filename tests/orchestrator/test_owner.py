@@ -266,7 +266,7 @@ def test_an_answer_to_an_older_withdrawal_starts_nothing() -> None:
     peer = stage.pnodes[0].peer
     for epoch, before in ((owner.epoch, owner.state.instance - 1), (owner.epoch - 1, owner.state.instance)):
         owner.hosting.unwithdrawn = {peer}
-        owner.withdrawn(peer, m.Withdrawn(session=owner.id, epoch=epoch, before=before))
+        owner.handle(peer, m.Withdrawn(session=owner.id, epoch=epoch, before=before))
         assert owner.hosting.unwithdrawn
-    owner.withdrawn(peer, m.Withdrawn(session=owner.id, epoch=owner.epoch, before=owner.state.instance))
+    owner.handle(peer, m.Withdrawn(session=owner.id, epoch=owner.epoch, before=owner.state.instance))
     assert not owner.hosting.unwithdrawn

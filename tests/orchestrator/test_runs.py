@@ -132,7 +132,7 @@ def test_sessions_are_found_by_name_unless_several_have_it() -> None:
     first.record = replace(first.record, name="baseline")
     assert sessions.find("baseline") is first
     assert sessions.find(first.id[:6]) is first
-    second = sessions.add(SessionId("f" * 32), first.record, first.written, first.state, first.opens.targets)
+    second = sessions.add(SessionId("f" * 32), first.record, first.written, first.state, first.batches.targets)
     (refusal,) = ask(stage, stage.orchestrator, m.SessionQuery(session="baseline"))
     assert refusal.kind == "UsageError"
     assert first.id[:12] in refusal.reason

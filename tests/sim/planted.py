@@ -26,7 +26,7 @@ COMMITS, MARKS, MOVES = (
     "dcnr.orchestrator.steps.peer_snapshots",
     "dcnr.orchestrator.session.moves",
 )
-ADOPTION = "dcnr.orchestrator.session.adoption"
+TAKEOVER = "dcnr.orchestrator.session.takeover"
 ORCHESTRATOR, SESSIONS, PACE = (
     "dcnr.orchestrator.orchestrator",
     "dcnr.orchestrator.ownership.sessions",
@@ -83,7 +83,7 @@ PLANTED = (
     ),
     _bug(
         "an owner forgets the columns of the recipe",
-        OWNER,
+        "dcnr.orchestrator.session.session",
         "self.network = record.computed(network)",
         "self.network = replace(record, recipe=replace(record.recipe, columns=())).computed(network)",
         "NoException", "LiveAndCalm", "Oracle",
@@ -136,7 +136,7 @@ PLANTED = (
         "rollback to a step that no commit names",
         "dcnr.orchestrator.session.placing",
         "window=answer.window, base=chosen)",
-        "window=answer.window, base=Base(step=owner.done_step(), manifest=chosen.manifest))",
+        "window=answer.window, base=Base(step=session.done_step(), manifest=chosen.manifest))",
         "VersionRule", "Oracle", "UpdateOnce", "CheckpointAtomic", "NoException", "LiveAndCalm",
     ),
     _bug(
@@ -191,15 +191,15 @@ PLANTED = (
     ),
     _bug(
         "a new owner does not tell hosts again what is open",
-        ADOPTION,
-        "            owner.open(*key)  # Send it again to all hosts; those that have it will recognise it.\n",
-        "            pass\n",
+        "dcnr.orchestrator.pipeline.strategy",
+        "self._open(steps, *key)",
+        "pass",
         "LiveAndCalm",
         occasion=o.owner_dies,
     ),
     _bug(
         "a session is taken over before all its hosts have answered",
-        ADOPTION,
+        TAKEOVER,
         "        if not adoption.waiting:\n            self._end(True)\n",
         "        self._end(True)\n",
         "LiveAndCalm", "NoException",
@@ -213,9 +213,9 @@ PLANTED = (
     ),
     _bug(
         "a new owner forgets what hosts have said while it waited for the others",
-        ADOPTION,
-        "            owner.reports.take(peer, message)\n        if not owner.running:\n            return\n",
-        "            pass\n        if not owner.running:\n            return\n",
+        "dcnr.orchestrator.session.acquisition",
+        "reports.record(peer, message)",
+        "pass",
         "LiveAndCalm",
         occasion=o.owner_dies,
     ),
@@ -323,8 +323,8 @@ PLANTED = (
     _bug(
         "nobody tells a session that waits that another has let go",
         ORCHESTRATOR,
-        "                owner.withdrawn(peer, message)\n                self._sessions.place_if_waiting()\n",
-        "                owner.withdrawn(peer, message)\n",
+        "if isinstance(message, m.Withdrawn):",
+        "if False:",
         "LiveAndCalm",
         occasion=o.sessions_wait,
     ),
@@ -359,7 +359,7 @@ PLANTED = (
     _bug(
         "who is refused a move again hears it once",
         MOVES,
-        "                self.refuse(self._hopeless[1])\n",
+        "                self._placing.refuse_moves(self._hopeless[1])\n",
         "                pass\n",
         "Leaver",
     ),
@@ -445,8 +445,8 @@ PLANTED = (
     _bug(
         "a session is placed before its resume is in the log",
         "dcnr.orchestrator.session.control",
-        "owner.become(Phase.ACQUIRING)  #",
-        "owner.become(Phase.STARTING)  #",
+        "session.become(Phase.ACQUIRING)  #",
+        "session.become(Phase.STARTING)  #",
         "PhaseOrder",
         occasion=o.host_dies_while_a_resume_is_written,
     ),
@@ -477,8 +477,8 @@ PLANTED = (
     _bug(
         "the microbatches of a sum that is on its way are given to others",
         WORK,
-        "if not share.written and not share.audit:",
-        "if not share.audit:",
+        "if not partial.written and not partial.audit:",
+        "if not partial.audit:",
         "CountedOnce", "LiveAndCalm",
         occasion=o.contributors_are_lost,
     ),
@@ -493,15 +493,15 @@ PLANTED = (
     _bug(
         "a total stays although one of its sums is computed again",
         ADDING,
-        "            junction.sums += sums\n            self._drop_total(junction)",
-        "            junction.sums += sums\n            self._changed[junction] = None",
+        "            node.sums += sums\n            self._drop_total(node)",
+        "            node.sums += sums\n            self._changed[node] = None",
         "CountedOnce", "LiveAndCalm",
         occasion=o.contributors_are_lost,
     ),
     _bug(
         "an updater that is lost when the other one has published is still waited for",
-        "dcnr.orchestrator.data_parallel.contributors",
-        "        self._publishing.replaced()\n",
+        "dcnr.orchestrator.data_parallel.strategy",
+        "        self._updates.replaced()\n",
         "",
         "LiveAndCalm",
         occasion=o.updaters_are_lost,
@@ -533,8 +533,8 @@ PLANTED = (
     _bug(
         "a session waits for the PNode that has failed twice",
         "dcnr.orchestrator.session.failures",
-        "owner.effects.flows.start(self._go_on_without(host, step, vnode, reason))",
-        "owner.placing.roll_back()",
+        "session.effects.flows.start(self._go_on_without(host, step, vnode, reason))",
+        "self._placing.roll_back()",
         "LiveAndCalm",
         occasion=o.failing_host_is_needed,
     ),
@@ -548,8 +548,8 @@ PLANTED = (
     ),
     _bug(
         "a second updater counts as loading for ever",
-        "dcnr.orchestrator.data_parallel.publishing",
-        "owner.hosting.unloaded.clear()",
+        "dcnr.orchestrator.data_parallel.strategy",
+        "session.hosting.unloaded.clear()",
         "pass",
         "LiveAndCalm",
         occasion=o.updaters_are_lost_in_turn,
@@ -581,7 +581,7 @@ PLANTED = (
     _bug(
         "an updater that was taken over is not withdrawn when the session moves",
         HOSTING,
-        "        self._holding |= self._updaters()\n",
+        "        self._holding |= {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}\n",
         "        self._holding |= self._updaters() if self._log.state.instance > self._log.state.epoch else set()\n",
         "Leaver",
         occasion=o.updater_leaves_after_a_takeover,
@@ -589,7 +589,7 @@ PLANTED = (
     _bug(
         "a new owner does not count a step that was not finite",
         "dcnr.orchestrator.session.failures",
-        "self._new.append((message.step, message.not_finite[0]))",
+        "self._placing.new_failures.append((message.step, message.not_finite[0]))",
         "pass",
         "LiveAndCalm",
         occasion=o.owner_dies_before_a_failure_is_logged,

@@ -14,8 +14,8 @@ from dcnr.devtools.sim.compute import NAN
 from dcnr.devtools.sim.world import World
 from dcnr.machine import Compute, Retain, Send
 from dcnr.orchestrator.audit.data_parallel import step_audit
-from dcnr.orchestrator.audit.data_parallel.untrusted import Strangers
-from dcnr.orchestrator.data_parallel.step import SharedStep
+from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.data_parallel.step import DataParallelStep
 from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.pnode import PNodeMachine
@@ -120,8 +120,8 @@ def test_who_does_not_send_what_it_has_signed_is_left_out_and_soon_not_asked_aga
 
 
 def test_a_right_hash_with_a_wrong_sum_would_count_if_adders_did_not_compare_them():
-    module, old = "dcnr.orchestrator.data_parallel.step", "written.slices, found.receipt.digests)"
-    planted = Patch(module=module, old=old, new="written.slices)")
+    module, old = "dcnr.orchestrator.data_parallel.step", "written.shards, signed.receipt.digests)"
+    planted = Patch(module=module, old=old, new="written.shards)")
     assert run_seed(1, change=community("corrupt", steps=1), patches=(planted,)).stats["wrong_at_end"]
 
 
@@ -145,14 +145,14 @@ def test_what_a_liar_has_added_without_an_audit_is_computed_again(events):
 
 def test_strangers_that_confirm_each_others_lies_prove_nothing(monkeypatch):
     """Both are convicted in the last step, and the session returns to before their first one."""
-    counted = Strangers.counted
+    counted = ContributorTrust.counted
     monkeypatch.setattr(Ledger, "rate", lambda ledger, peer, trusted: 0.0)
 
     def confirmed(strangers, step, microbatches, passed):
-        everybody = [peer for peer in microbatches if strangers.has(peer)]
+        everybody = [peer for peer in microbatches if strangers.is_untrusted(peer)]
         counted(strangers, step, microbatches, dict.fromkeys(everybody, everybody) | dict(passed))
 
-    monkeypatch.setattr(Strangers, "counted", confirmed)
+    monkeypatch.setattr(ContributorTrust, "counted", confirmed)
     assert finished(community("scaled"))["wrong"]
 
 
@@ -180,14 +180,14 @@ def test_without_a_second_auditor_nobody_is_accused(events):
 
 
 def test_an_audit_waits_for_a_second_auditor_that_lacks_the_weights(events, monkeypatch):
-    rates, since = SharedStep.rates, {}
+    rates, since = DataParallelStep.rates, {}
 
     def late(step):
-        now = step._owner.effects.now
+        now = step._session.effects.now
         behind = now - since.setdefault(step, now) < 3.0
-        return {peer: rate for peer, rate in rates(step).items() if not (behind and step._strangers.has(peer))}
+        return {peer: rate for peer, rate in rates(step).items() if not (behind and step._trust.is_untrusted(peer))}
 
-    monkeypatch.setattr(SharedStep, "rates", late)
+    monkeypatch.setattr(DataParallelStep, "rates", late)
     stats = finished(lambda plan: replace(community("scaled", trusted=1, steps=1)(plan), pnodes=3, speeds=(1.0,) * 3))
     assert (len(stats["quarantined"]), results(events)["unaudited"]) == (1, 0)
 

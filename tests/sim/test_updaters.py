@@ -212,7 +212,9 @@ def test_a_new_owner_finds_one_updater_a_step_ahead(seen: Seen, monkeypatch: pyt
 
 def test_the_simulator_notices_a_rollback_for_one_of_two_updaters() -> None:
     bug = Patch(
-        module="dcnr.orchestrator.data_parallel.updaters", old="if other is None or not owner.running:", new="if True:"
+        module="dcnr.orchestrator.data_parallel.updaters",
+        old="if other is None or not session.running:",
+        new="if True:",
     )
     outcome = run_seed(SEED, [bug], change=lambda _: replace(PLAN, faults=(fault("crash", 2, TWIN),)))
     assert "rollback 1 after 0 faults" in outcome.violation

@@ -8,7 +8,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
 from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import trusts
-from dcnr.orchestrator.data_parallel.eligibility import missing_software
+from dcnr.orchestrator.session.eligibility import missing_software
 from dcnr.orchestrator.session.owner import Owner
 from dcnr.orchestrator.session.phase import ENDED, Phase
 
@@ -33,20 +33,11 @@ def _pnode_reason(owner: Owner, peer: PeerId, node: Node) -> str:
         return missing
     if owner.phase is Phase.WAITING:
         return f"the session waits, because {owner.reason}"
-    if not owner.state.placement or peer in owner.everybody():
-        return ""
-    if owner.state.data_parallel:
-        return owner.contributors.obstacle(peer, node)
-    if peer in owner.audits.wrong:
-        return "its results for this session were wrong, or it has held up steps"
-    classes = {spot.numeric_class for spot in owner.state.placement.values()}
-    if node.capabilities.numeric_class not in classes:
-        return "its bits would differ, because it has another numeric class than the session"
-    return "the session is a pipeline that has enough machines, or needs one with more memory"
+    return owner.strategy.why_unused(peer, node) if owner.state.placement and peer not in owner.participants() else ""
 
 
 def _group_reason(owner: Owner, peer: PeerId, node: Node) -> str:
-    if owner.state.data_parallel and owner.phase is not Phase.WAITING:
+    if owner.strategy.uses_groups and owner.phase is not Phase.WAITING:
         return _pnode_reason(owner, peer, node)
     if not owner.recipe.gradient_bits:
         return "the session is a pipeline (it has no --gradient-bits), and pipelines use only the leader"

@@ -323,58 +323,10 @@ class OrchestratorMachine:
                 self._serving.report(peer, message)
             return
         owner = self._sessions.owners.get(session)
-        if owner is None:
-            return
-        match message:
-            case m.TicketAnswer():
-                owner.placing.ticket_answer(peer, message)
-            case m.Withdrawn():
-                owner.withdrawn(peer, message)
+        if owner is not None:
+            owner.handle(peer, message)
+            if isinstance(message, m.Withdrawn):
                 self._sessions.place_if_waiting()
-            case m.TaskAnswer():
-                if message.instance == owner.state.instance:
-                    owner.opens.answered(peer, message)
-            case m.SnapshotAnswer():
-                if not owner.peer_snapshots.answered(peer, message):
-                    owner.checkpoints.answered(peer, message)
-            case m.Stored() if owner.has(peer, message.vnode):
-                if not owner.audits.contradicts(peer, message) and not owner.peer_snapshots.stored(peer, message):
-                    owner.checkpoints.stored(peer, message)
-            case m.SnapshotFailed():
-                if not owner.peer_snapshots.failed(peer, message):
-                    owner.checkpoints.failed(peer, message)
-            case m.Receipt() if message.instance != owner.state.instance:
-                owner.audits.late_receipt(peer, message)
-            case m.Receipt():
-                if peer in owner.everybody() and (account := owner.audits.receipt(peer, message)) is not None:
-                    owner.twins.receipt(peer, message.step, account)
-            case m.Unusual():
-                owner.audits.unusual(peer, message)
-            case m.StaleEpoch(current=current):
-                self._effects.emit("stale_epoch", session, {"peer": peer, "current": current, "ours": owner.epoch})
-                owner.stale_epoch(current)
-            case m.Adopted():
-                if owner.takeover is not None:
-                    owner.takeover.answered(peer, message)
-            case m.ReportBatch():
-                if message.instance == owner.state.instance and peer in owner.everybody():
-                    for report in message.reports():
-                        owner.reports.handle(peer, report)
-            case m.Contribution():
-                owner.contributors.heard(peer, message)
-            case m.Exchanged():
-                owner.contributors.exchanged(peer, message)
-            case m.Published():
-                if message.instance == owner.state.instance and peer in owner.everybody():
-                    if owner.takeover is None:
-                        owner.contributors.published(peer, message)
-                    else:
-                        owner.takeover.report(peer, message)
-            case m.TaskFailed() | m.Done() | m.Loss() | m.StepSummaries() | m.Updated() | m.Loaded():
-                if message.instance == owner.state.instance and peer in owner.everybody():
-                    owner.reports.handle(peer, message)
-            case _:
-                self._effects.emit("unexpected_message", None, {"peer": peer, "message": type(message).__name__})
 
     # --- clients --------------------------------------------------------------------------------------------
 

@@ -216,7 +216,7 @@ class PNodes:
     def _usable_again(self, peer: PeerId) -> None:
         self._sessions.place_if_waiting()
         for owner in self._sessions.oldest_first():
-            owner.contributors.invite(peer)
+            owner.strategy.invite(peer)
 
     def _tell_quarantine(self, peer: PeerId, node: Node) -> None:
         if node.quarantine and self._ledger is not None:
@@ -254,7 +254,7 @@ class PNodes:
         node.gone = True
         heard_at = node.pulse.heard_at
         node.reserved, node.servings = {}, ()
-        contributed = any(owner.contributors.computes(peer) for owner in self._sessions.owners.values())
+        contributed = any(owner.strategy.computes(peer) for owner in self._sessions.owners.values())
         self._effects.emit("pnode_gone", None, {"peer": peer, "reason": reason, "contributed": contributed})
         for owner in self._sessions.oldest_first():
             owner.node_lost(peer, heard_at, reason)
@@ -425,7 +425,7 @@ class PNodes:
             contributions=tuple(
                 state
                 for owner in self._sessions.owners.values()
-                if owner.running and (state := owner.contributors.state(peer)) is not None
+                if owner.running and (state := owner.strategy.describe(peer)) is not None
             ),
             paused=node.paused and node.linked,
             upload_bytes_per_s=upload.bytes_per_s,

@@ -16,7 +16,7 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import Opens
+from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
@@ -99,7 +99,7 @@ class Auditors:
         return not self.is_trusted(peer) or any(map(self.is_trusted, auditors))
 
     async def ask(
-        self, audit: Audit, query: AuditorQuery, opens: Opens, doubted: int, is_pointless: Callable[[], bool]
+        self, audit: Audit, query: AuditorQuery, opens: OpenMicrobatches, doubted: int, is_pointless: Callable[[], bool]
     ) -> bool:
         """Has one more auditor recompute the audited stage. ``False`` = nobody is suitable, all suitable ones stayed busy for too long, or
         ``is_pointless``. ``doubted``: the step on which others disagree, whose inputs are stored as evidence; 0 = none."""
@@ -184,7 +184,9 @@ class Auditors:
         others = {other for late, other in self._recent_timeouts() if late == auditor}
         return audited in others or len(others) >= LATE_MOST
 
-    def recompute(self, audit: Audit, auditor: PeerId, opens: Opens, doubted: int = 0) -> Asked[AuditorOutcome]:
+    def recompute(
+        self, audit: Audit, auditor: PeerId, opens: OpenMicrobatches, doubted: int = 0
+    ) -> Asked[AuditorOutcome]:
         """Starts one auditor's recomputation; the result is its outcome. ``doubted``: as in :meth:`ask`."""
 
         def begin(then: Callable[[AuditorOutcome], None]) -> None:

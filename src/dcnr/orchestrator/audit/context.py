@@ -11,7 +11,7 @@ from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.pipeline.microbatches import Opens
+from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
@@ -72,7 +72,7 @@ class Context:
     """The model as it is trained, after rewrites."""
     record: Callable[[], Record]
     """Returns the session's record, with later extensions."""
-    opens: Opens
+    opens: OpenMicrobatches
     peer_snapshots: PeerSnapshots
     session: Audited
 

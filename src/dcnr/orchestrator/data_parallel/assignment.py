@@ -16,12 +16,12 @@ from dcnr.protocol.ranges import Ranges, microbatches, ranges
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Share:
+class PartialSum:
     """A sum of one contributor."""
 
     given: dict[int, None] = field(default_factory=dict)
     """The microbatches that it shall have, in the order in which they are computed."""
-    has: frozenset[int] = frozenset()
+    added: frozenset[int] = frozenset()
     """Those that were added, as the contributor says."""
     audit: bool = False
     """Another contributor has the same microbatches, and it is that sum that counts."""
@@ -30,12 +30,12 @@ class Share:
 
 
 @dataclass(slots=True, kw_only=True)
-class Part:
+class Workload:
     """What one contributor does."""
 
     sum: int = 1
     """Number of the sum to which it adds."""
-    shares: dict[int, Share] = field(default_factory=dict)
+    sums: dict[int, PartialSum] = field(default_factory=dict)
     """By the number of the sum."""
     repeated: dict[int, None] = field(default_factory=dict)
     """Microbatches of others that it computes, too."""
@@ -46,10 +46,10 @@ class Part:
 
     def unfinished(self) -> list[int]:
         """What it still has to compute of its own, in this order."""
-        share = self.shares.get(self.sum)
-        if share is None:
+        partial = self.sums.get(self.sum)
+        if partial is None:
             return []
-        return [number for number in share.given if number not in self.computed and number not in share.has]
+        return [number for number in partial.given if number not in self.computed and number not in partial.added]
 
     @property
     def idle(self) -> bool:
@@ -58,12 +58,12 @@ class Part:
     @property
     def auditing(self) -> bool:
         """Whether it adds to the sum of an audit, so that it can get no other microbatches."""
-        return self.sum in self.shares and self.shares[self.sum].audit
+        return self.sum in self.sums and self.sums[self.sum].audit
 
     @property
     def free(self) -> bool:
         """Whether it has nothing to compute, and no open sum."""
-        return self.idle and not self.shares.get(self.sum, Share()).given
+        return self.idle and not self.sums.get(self.sum, PartialSum()).given
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,13 +72,13 @@ class WrittenSum:
 
     peer: PeerId
     microbatches: Ranges
-    slices: tuple[m.Slice, ...]
+    shards: tuple[m.Slice, ...]
     receipt: tuple[m.Signed, ...]
     audit: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
+class WorkOrder:
     """The part of :class:`~dcnr.protocol.messages.Work` that is decided here."""
 
     sum: int
@@ -87,17 +87,17 @@ class Order:
     deliver: tuple[int, ...]
 
 
-class StepWork:
+class MicrobatchAssignment:
     """See the module's docstring. All methods may be repeated."""
 
-    def __init__(self, step: int, count: int, slices: int) -> None:
+    def __init__(self, step: int, count: int, shards: int) -> None:
         """``count``: the number of microbatches. ``slices``: of each sum."""
         self.step = step
         self.count = count
-        self.slices = slices
+        self.shards = shards
         self.waiting = list(range(count))
         """Those that nobody computes, ascending."""
-        self.parts: dict[PeerId, Part] = {}
+        self.workloads: dict[PeerId, Workload] = {}
         self.changed: dict[PeerId, None] = {}
         """Contributors whose orders have changed since they were sent."""
         self.written: list[WrittenSum] = []
@@ -106,40 +106,42 @@ class StepWork:
         """Number of microbatches in complete sums."""
         self._heirs: dict[int, PeerId] = {}
         """Who gets a revoked microbatch."""
-        self._sums: dict[PeerId, int] = {}
+        self._last_sums: dict[PeerId, int] = {}
         """Numbers of the newest sums of contributors that were lost. They may still add to them when they are back."""
 
     # --- who is there ---------------------------------------------------------------------------------------
 
     def join(
-        self, peer: PeerId, said: Sequence[m.Sum] = (), computed: Collection[int] = (), *, take: bool = False
+        self, peer: PeerId, reported: Sequence[m.Sum] = (), computed: Collection[int] = (), *, take: bool = False
     ) -> None:
         """A contributor begins, or begins again. ``said``: the sums of this step that it has. They are forgotten, or with ``take`` they count
         if nobody else computes the same: then it must not be adding anything to them. ``computed``: as in :meth:`heard`."""
-        part = self.parts[peer] = Part()
-        part.sum += max([self._sums.get(peer, 0), *(each.number for each in said)])
+        workload = self.workloads[peer] = Workload()
+        workload.sum += max([self._last_sums.get(peer, 0), *(each.number for each in reported)])
         self.changed[peer] = None
         # It computes those of forgotten sums again.
-        part.computed = set(computed).difference(*(microbatches(each.microbatches, self.count) or () for each in said))
-        for each in said if take else ():
+        workload.computed = set(computed).difference(
+            *(microbatches(each.microbatches, self.count) or () for each in reported)
+        )
+        for each in reported if take else ():
             found = microbatches(each.microbatches, self.count)
             if found and set(found) <= set(self.waiting) and self._usable(each):
                 self.waiting = [number for number in self.waiting if number not in found]
-                part.shares[each.number] = Share(given=dict.fromkeys(found))
-        self._take(peer, said)
+                workload.sums[each.number] = PartialSum(given=dict.fromkeys(found))
+        self._take(peer, reported)
 
     def lost(self, peer: PeerId) -> None:
         """Others compute what it had, except for its complete sums, which may have arrived."""
-        part = self.parts.pop(peer, None)
+        workload = self.workloads.pop(peer, None)
         self.changed.pop(peer, None)
-        if part is None:
+        if workload is None:
             return
-        self._sums[peer] = part.sum
+        self._last_sums[peer] = workload.sum
         self._heirs = {number: heir for number, heir in self._heirs.items() if heir != peer}
-        for share in part.shares.values():
-            if not share.written and not share.audit:
-                self._pass_on(share.given)
-        self._pass_on(part.revoked)
+        for partial in workload.sums.values():
+            if not partial.written and not partial.audit:
+                self._pass_on(partial.given)
+        self._pass_on(workload.revoked)
 
     def void(self, sum: Ranges) -> None:
         """A complete sum does not count. Its contributor was lost since."""
@@ -157,14 +159,18 @@ class StepWork:
                 self._give(heir, number)
 
     def _repeating(self, number: int) -> Iterator[PeerId]:
-        return (peer for peer, part in self.parts.items() if number in part.repeated and number in part.computed)
+        return (
+            peer
+            for peer, workload in self.workloads.items()
+            if number in workload.repeated and number in workload.computed
+        )
 
     # --- handing out ----------------------------------------------------------------------------------------
 
     def _give(self, peer: PeerId, number: int) -> None:
-        part = self.parts[peer]
-        part.repeated.pop(number, None)
-        part.shares.setdefault(part.sum, Share()).given[number] = None
+        workload = self.workloads[peer]
+        workload.repeated.pop(number, None)
+        workload.sums.setdefault(workload.sum, PartialSum()).given[number] = None
         self.changed[peer] = None
 
     def give(self, peer: PeerId, count: int) -> None:
@@ -175,146 +181,156 @@ class StepWork:
 
     def repeat(self, peer: PeerId, number: int) -> None:
         """Let a contributor compute a microbatch that another one has not finished."""
-        self.parts[peer].repeated[number] = None
+        self.workloads[peer].repeated[number] = None
         self.changed[peer] = None
 
     def end_repetitions(self) -> None:
         """Nobody waits for those whose microbatches others have finished."""
-        open = {number for part in self.parts.values() for number in (*part.unfinished(), *part.revoked)}
-        for peer, part in self.parts.items():
-            for number in [number for number in part.repeated if number not in open]:
+        open = {
+            number for workload in self.workloads.values() for number in (*workload.unfinished(), *workload.revoked)
+        }
+        for peer, workload in self.workloads.items():
+            for number in [number for number in workload.repeated if number not in open]:
                 self._drop(peer, number)
 
     def close(self, peer: PeerId) -> None:
         """If a sum has everything that it shall have, nothing more is added to it, and the updaters get it."""
-        part = self.parts[peer]
-        share = part.shares.get(part.sum)
-        if share is not None and share.given and share.has == share.given.keys():
-            part.sum += 1
+        workload = self.workloads[peer]
+        partial = workload.sums.get(workload.sum)
+        if partial is not None and partial.given and partial.added == partial.given.keys():
+            workload.sum += 1
             self.changed[peer] = None
 
     # --- audits -----------------------------------------------------------------------------------------------
 
-    def audit(self, peer: PeerId, sum: Ranges) -> Share:
+    def audit(self, peer: PeerId, sum: Ranges) -> PartialSum:
         """Let a contributor that is free compute the sum of another one."""
-        part = self.parts[peer]
-        share = part.shares[part.sum] = Share(given=dict.fromkeys(microbatches(sum, self.count) or ()), audit=True)
-        part.computed.difference_update(share.given)  # It has forgotten those that it had repeated.
+        workload = self.workloads[peer]
+        partial = workload.sums[workload.sum] = PartialSum(
+            given=dict.fromkeys(microbatches(sum, self.count) or ()), audit=True
+        )
+        workload.computed.difference_update(partial.given)  # It has forgotten those that it had repeated.
         self.changed[peer] = None
-        return share
+        return partial
 
-    def audits(self, peer: PeerId, share: Share) -> bool:
+    def audits(self, peer: PeerId, partial: PartialSum) -> bool:
         """Whether it still does."""
-        return peer in self.parts and share in self.parts[peer].shares.values()
+        return peer in self.workloads and partial in self.workloads[peer].sums.values()
 
-    def end_audit(self, peer: PeerId, share: Share) -> None:
+    def end_audit(self, peer: PeerId, partial: PartialSum) -> None:
         """The contributor forgets the sum, so that it can be given its microbatches."""
-        if self.audits(peer, share):
-            part = self.parts[peer]
-            part.sum += part.shares.get(part.sum) is share
-            part.shares = {number: each for number, each in part.shares.items() if each is not share}
-            part.computed.difference_update(share.given)
+        if self.audits(peer, partial):
+            workload = self.workloads[peer]
+            workload.sum += workload.sums.get(workload.sum) is partial
+            workload.sums = {number: each for number, each in workload.sums.items() if each is not partial}
+            workload.computed.difference_update(partial.given)
             self.changed[peer] = None
 
     # --- what contributors say ------------------------------------------------------------------------------
 
-    def heard(self, peer: PeerId, number: int, said: Sequence[m.Sum], computed: Iterable[int]) -> bool:
+    def record(self, peer: PeerId, number: int, reported: Sequence[m.Sum], computed: Iterable[int]) -> bool:
         """A contributor has followed the order with this ``number``, and has these sums. False = it has added what it should not."""
-        part = self.parts[peer]
-        part.computed.update(computed)
-        if not self._take(peer, said):
+        workload = self.workloads[peer]
+        workload.computed.update(computed)
+        if not self._take(peer, reported):
             return False
-        added = frozenset[int]().union(*(share.has for share in part.shares.values()))
-        for revoked, since in list(part.revoked.items()):
+        added = frozenset[int]().union(*(partial.added for partial in workload.sums.values()))
+        for revoked, since in list(workload.revoked.items()):
             if revoked not in added and 0 < since <= number:
-                del part.revoked[revoked]
+                del workload.revoked[revoked]
                 self._pass_on((revoked,))
         # What is repeated here and finished first moves here, if the other one agrees.
-        for repeated in [number for number in part.repeated if number in part.computed]:
+        for repeated in [number for number in workload.repeated if number in workload.computed]:
             self._revoke(repeated, peer)
         return True
 
-    def _take(self, peer: PeerId, said: Iterable[m.Sum]) -> bool:
-        part = self.parts[peer]
-        for each in said:
-            share = part.shares.get(each.number)
-            if share is None or share.written:
+    def _take(self, peer: PeerId, reported: Iterable[m.Sum]) -> bool:
+        workload = self.workloads[peer]
+        for each in reported:
+            partial = workload.sums.get(each.number)
+            if partial is None or partial.written:
                 continue
-            share.has |= frozenset(microbatches(each.microbatches, self.count) or ())  # A report may be late.
-            for number in share.has & part.revoked.keys():
+            partial.added |= frozenset(microbatches(each.microbatches, self.count) or ())  # A report may be late.
+            for number in partial.added & workload.revoked.keys():
                 # It was added before the contributor heard that another one shall have it.
-                del part.revoked[number]
-                share.given[number] = None
+                del workload.revoked[number]
+                partial.given[number] = None
                 if (heir := self._heirs.pop(number, None)) is not None:
                     self._drop(heir, number)
-            if not share.has <= share.given.keys() or not self._usable(each):
+            if not partial.added <= partial.given.keys() or not self._usable(each):
                 return False
-            if each.slices and each.number < part.sum and share.has == share.given.keys():
-                share.written = True
-                self._counted += 0 if share.audit else len(share.has)
-                found = ranges(sorted(share.has))
+            if each.slices and each.number < workload.sum and partial.added == partial.given.keys():
+                partial.written = True
+                self._counted += 0 if partial.audit else len(partial.added)
+                found = ranges(sorted(partial.added))
                 self.written.append(
                     WrittenSum(
-                        peer=peer, microbatches=found, slices=each.slices, receipt=each.receipt, audit=share.audit
+                        peer=peer, microbatches=found, shards=each.slices, receipt=each.receipt, audit=partial.audit
                     )
                 )
         return True
 
-    def _usable(self, said: m.Sum) -> bool:
-        return len(said.slices) in (0, self.slices) and all(each.is_valid() for each in said.slices)
+    def _usable(self, reported: m.Sum) -> bool:
+        return len(reported.slices) in (0, self.shards) and all(each.is_valid() for each in reported.slices)
 
     def _drop(self, peer: PeerId, number: int) -> None:
         """Another one has added what was repeated here."""
-        self.parts[peer].repeated.pop(number, None)
+        self.workloads[peer].repeated.pop(number, None)
         self.changed[peer] = None
 
     def _revoke(self, number: int, heir: PeerId) -> None:
-        for peer, part in self.parts.items():
-            for share in (share for share in part.shares.values() if not share.audit):
-                if number in share.has:
+        for peer, workload in self.workloads.items():
+            for partial in (partial for partial in workload.sums.values() if not partial.audit):
+                if number in partial.added:
                     self._drop(heir, number)
                     return
-                if number in share.given:
-                    del share.given[number]
-                    part.revoked[number] = 0
+                if number in partial.given:
+                    del partial.given[number]
+                    workload.revoked[number] = 0
                     self._heirs[number] = heir
                     self.changed[peer] = None
                     return
 
     # --- the result -----------------------------------------------------------------------------------------
 
-    def order(self, peer: PeerId) -> Order:
+    def order(self, peer: PeerId) -> WorkOrder:
         """What a contributor shall do."""
-        part = self.parts[peer]
-        share = part.shares.get(part.sum, Share())
-        return Order(
-            sum=part.sum,
-            compute=ranges(share.given),
-            repeat=ranges(part.repeated),
-            deliver=tuple(number for number, each in part.shares.items() if number < part.sum and each.given),
+        workload = self.workloads[peer]
+        partial = workload.sums.get(workload.sum, PartialSum())
+        return WorkOrder(
+            sum=workload.sum,
+            compute=ranges(partial.given),
+            repeat=ranges(workload.repeated),
+            deliver=tuple(number for number, each in workload.sums.items() if number < workload.sum and each.given),
         )
 
     def ordered(self, peer: PeerId, number: int) -> None:
         """:meth:`order` was sent with this number."""
-        part = self.parts[peer]
+        workload = self.workloads[peer]
         self.changed.pop(peer, None)
-        part.revoked = {revoked: since or number for revoked, since in part.revoked.items()}
+        workload.revoked = {revoked: since or number for revoked, since in workload.revoked.items()}
 
-    def unwritten(self, peer: PeerId) -> list[Share]:
+    def unwritten(self, peer: PeerId) -> list[PartialSum]:
         """The sums that a contributor is to write."""
-        part = self.parts.get(peer, Part())
+        workload = self.workloads.get(peer, Workload())
         return [
-            share for number, share in part.shares.items() if share.given and number < part.sum and not share.written
+            partial
+            for number, partial in workload.sums.items()
+            if partial.given and number < workload.sum and not partial.written
         ]
 
     def owed(self, peer: PeerId) -> set[tuple[str, int]]:
         """What a contributor has to do that takes no time to speak of: write sums, add what it has computed, give microbatches back."""
-        part = self.parts[peer]
-        share = part.shares.get(part.sum, Share())
+        workload = self.workloads[peer]
+        partial = workload.sums.get(workload.sum, PartialSum())
         return {
             *(("write", min(each.given)) for each in self.unwritten(peer)),
-            *(("add", number) for number in share.given if number in part.computed and number not in share.has),
-            *(("return", number) for number in part.revoked),
+            *(
+                ("add", number)
+                for number in partial.given
+                if number in workload.computed and number not in partial.added
+            ),
+            *(("return", number) for number in workload.revoked),
         }
 
     @property

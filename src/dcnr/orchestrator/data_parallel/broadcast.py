@@ -16,11 +16,11 @@ from typing import Protocol
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId
-from dcnr.orchestrator.data_parallel.transfers import Order, Orders
+from dcnr.orchestrator.data_parallel.transfers import OrderId, TransferOrders
 from dcnr.protocol import messages as m
 
 
-class Network(Protocol):
+class Topology(Protocol):
     """The PNodes of the session."""
 
     def updaters(self) -> Sequence[PeerId]: ...
@@ -36,7 +36,7 @@ class Network(Protocol):
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Object:
+class _WeightShard:
     slice: m.Slice
     step: int
     complete: bool
@@ -50,22 +50,22 @@ class _Object:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Receiver:
-    wanted: list[_Object] = field(default_factory=list)
-    getting: dict[_Object, tuple[Order, PeerId]] = field(default_factory=dict)
+class _Recipient:
+    wanted: list[_WeightShard] = field(default_factory=list)
+    getting: dict[_WeightShard, tuple[OrderId, PeerId]] = field(default_factory=dict)
     """With the source."""
     failing: bool = False
     """Its newest attempt has failed. It gets one slice at a time, so that it does not occupy all sources."""
     pausing: bool = False
 
 
-class Passing:
+class WeightBroadcast:
     """See the module's docstring. Every change is followed by :meth:`advance`."""
 
-    def __init__(self, network: Network, orders: Orders, limits: Limits) -> None:
-        self._network, self._orders, self._limits = network, orders, limits
-        self._objects: dict[m.Slice, _Object] = {}
-        self._receivers: dict[PeerId, _Receiver] = {}
+    def __init__(self, topology: Topology, orders: TransferOrders, limits: Limits) -> None:
+        self._topology, self._orders, self._limits = topology, orders, limits
+        self._objects: dict[m.Slice, _WeightShard] = {}
+        self._receivers: dict[PeerId, _Recipient] = {}
         self._sending: Counter[tuple[PeerId, bool]] = Counter()
         """By source. Complete weights count apart, so that a step does not wait for somebody who joins."""
         self._free: dict[PeerId, None] = {}
@@ -73,20 +73,20 @@ class Passing:
 
     def published(self, updater: PeerId, weights: m.Weights) -> None:
         for each in weights.slices:
-            found = _Object(slice=each, step=weights.step, complete=weights.complete)
-            self._objects.setdefault(each, found).holders[updater] = None
+            shard = _WeightShard(slice=each, step=weights.step, complete=weights.complete)
+            self._objects.setdefault(each, shard).holders[updater] = None
         self._free[updater] = None
 
     def keep(self, weights: Iterable[m.Weights]) -> None:
         """Forget all others. Those that somebody wants remain until it wants something else."""
         self._objects = {each: self._objects[each] for one in weights for each in one.slices} | {
-            found.slice: found for receiver in self._receivers.values() for found in receiver.wanted
+            shard.slice: shard for receiver in self._receivers.values() for shard in receiver.wanted
         }
 
-    def want(self, peer: PeerId, way: Sequence[m.Weights]) -> None:
+    def want(self, peer: PeerId, path: Sequence[m.Weights]) -> None:
         """A contributor needs these weights, and no others."""
-        receiver = self._receivers.setdefault(peer, _Receiver())
-        wanted = [self._objects[each] for weights in way for each in weights.slices]
+        receiver = self._receivers.setdefault(peer, _Recipient())
+        wanted = [self._objects[each] for weights in path for each in weights.slices]
         self._give_up(peer, receiver, set(receiver.wanted).difference(wanted))
         receiver.wanted = wanted
         self._queue(peer, receiver)
@@ -95,12 +95,12 @@ class Passing:
         """A PNode needs nothing any more. Only an updater still has what it had."""
         if (receiver := self._receivers.pop(peer, None)) is not None:
             self._give_up(peer, receiver, set(receiver.wanted))
-        if peer in self._network.updaters() or not any(peer in found.holders for found in self._objects.values()):
+        if peer in self._topology.updaters() or not any(peer in shard.holders for shard in self._objects.values()):
             return
-        for found in self._objects.values():
-            found.holders.pop(peer, None)
+        for shard in self._objects.values():
+            shard.holders.pop(peer, None)
         for other, receiver in self._receivers.items():
-            if stopped := {found for found, (_, source) in receiver.getting.items() if source == peer}:
+            if stopped := {shard for shard, (_, source) in receiver.getting.items() if source == peer}:
                 self._give_up(other, receiver, stopped)
                 self._queue(other, receiver)
 
@@ -110,74 +110,74 @@ class Passing:
             self._give_up(peer, receiver, set(receiver.wanted))
         self._receivers = {}
 
-    def _give_up(self, peer: PeerId, receiver: _Receiver, objects: Collection[_Object]) -> None:
-        for found in receiver.wanted:
-            if found in objects:
-                found.waiting.discard(peer)
-                if found in receiver.getting:
-                    self._orders.cancel(self._ended(receiver, found)[0])
+    def _give_up(self, peer: PeerId, receiver: _Recipient, objects: Collection[_WeightShard]) -> None:
+        for shard in receiver.wanted:
+            if shard in objects:
+                shard.waiting.discard(peer)
+                if shard in receiver.getting:
+                    self._orders.cancel(self._ended(receiver, shard)[0])
 
-    def _ended(self, receiver: _Receiver, found: _Object) -> tuple[Order, PeerId]:
-        order, source = receiver.getting.pop(found)
-        self._sending[source, found.complete] -= 1
+    def _ended(self, receiver: _Recipient, shard: _WeightShard) -> tuple[OrderId, PeerId]:
+        order, source = receiver.getting.pop(shard)
+        self._sending[source, shard.complete] -= 1
         self._free[source] = None
         return order, source
 
-    def _queue(self, peer: PeerId, receiver: _Receiver) -> None:
+    def _queue(self, peer: PeerId, receiver: _Recipient) -> None:
         if receiver.pausing:
             return
-        missing = [found for found in receiver.wanted if peer not in found.holders]
-        for found in missing[:1] if receiver.failing else missing:
-            if peer in found.waiting or found in receiver.getting:
+        missing = [shard for shard in receiver.wanted if peer not in shard.holders]
+        for shard in missing[:1] if receiver.failing else missing:
+            if peer in shard.waiting or shard in receiver.getting:
                 continue
-            if not found.waiting:
-                self._free |= found.holders
-            found.waiting.add(peer)
+            if not shard.waiting:
+                self._free |= shard.holders
+            shard.waiting.add(peer)
             # First those that can pass it on, in another order for each slice.
-            place = hashlib.sha256(f"{found.slice.sha256} {peer}".encode()).digest()
-            heapq.heappush(found.queue, (not self._network.reachable(peer), place, peer))
+            place = hashlib.sha256(f"{shard.slice.sha256} {peer}".encode()).digest()
+            heapq.heappush(shard.queue, (not self._topology.reachable(peer), place, peer))
 
     def advance(self) -> None:
         """Give the orders that follow from what has changed."""
         free, self._free = self._free, {}
-        wanted = [found for found in self._objects.values() if found.waiting] if free else []
+        wanted = [shard for shard in self._objects.values() if shard.waiting] if free else []
         if not wanted:
             return
-        updaters, storing = self._network.updaters(), self._network.storing()
+        updaters, storing = self._topology.updaters(), self._topology.storing()
         # The lines of the updaters are needed for what nobody else has.
         for source in sorted(free, key=lambda peer: peer in updaters):
-            if source in updaters or self._network.reachable(source):
+            if source in updaters or self._topology.reachable(source):
                 others = [peer for peer in updaters if peer != source] if source == storing else []
-                held = (found for found in wanted if source in found.holders)
-                self._use(source, [found for found in held if found.holders.keys().isdisjoint(others)])
+                held = (shard for shard in wanted if source in shard.holders)
+                self._use(source, [shard for shard in held if shard.holders.keys().isdisjoint(others)])
 
-    def _use(self, source: PeerId, objects: Sequence[_Object]) -> None:
+    def _use(self, source: PeerId, objects: Sequence[_WeightShard]) -> None:
         most = self._limits.passed_at_once
-        while able := [found for found in objects if found.waiting and self._sending[source, found.complete] < most]:
-            found = min(able, key=lambda found: (found.sent, found.step))
-            while (peer := heapq.heappop(found.queue)[2]) not in found.waiting:
+        while able := [shard for shard in objects if shard.waiting and self._sending[source, shard.complete] < most]:
+            shard = min(able, key=lambda shard: (shard.sent, shard.step))
+            while (peer := heapq.heappop(shard.queue)[2]) not in shard.waiting:
                 pass
-            found.waiting.remove(peer)
-            found.sent += 1
-            self._sending[source, found.complete] += 1
-            order = self._orders.get(peer, found.step, found.slice, source, partial(self._got, peer, found))
-            self._receivers[peer].getting[found] = order, source
+            shard.waiting.remove(peer)
+            shard.sent += 1
+            self._sending[source, shard.complete] += 1
+            order = self._orders.get(peer, shard.step, shard.slice, source, partial(self._got, peer, shard))
+            self._receivers[peer].getting[shard] = order, source
 
-    def _got(self, peer: PeerId, found: _Object, outcome: m.Outcome) -> None:
+    def _got(self, peer: PeerId, shard: _WeightShard, outcome: m.Outcome) -> None:
         receiver = self._receivers[peer]
-        _, source = self._ended(receiver, found)
+        _, source = self._ended(receiver, shard)
         failed_before, receiver.failing = receiver.failing, bool(outcome.failure)
         if not outcome.failure:
-            found.holders[peer] = None
+            shard.holders[peer] = None
             self._free[peer] = None
             if failed_before:
                 self._queue(peer, receiver)
             return
-        updaters = self._network.updaters()
+        updaters = self._topology.updaters()
         # An updater has to remain. The others are asked again when they publish the next time.
-        if source not in updaters or any(each != source and each in found.holders for each in updaters):
-            found.holders.pop(source, None)
-            self._free |= found.holders  # An updater that stores a checkpoint may have left it to the source.
+        if source not in updaters or any(each != source and each in shard.holders for each in updaters):
+            shard.holders.pop(source, None)
+            self._free |= shard.holders  # An updater that stores a checkpoint may have left it to the source.
         for each in receiver.wanted:
             each.waiting.discard(peer)
 
@@ -188,4 +188,4 @@ class Passing:
 
         if not receiver.pausing:
             receiver.pausing = True
-            self._network.later(again)
+            self._topology.later(again)

@@ -12,17 +12,17 @@ from itertools import islice
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.data_parallel.assignment import StepWork
+from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 
-AT_ONCE = 0.5
+CHUNK_SHARE = 0.5
 """Of its share of what waits, a contributor gets this part. So there are many at first, and few at the end, when it matters who is the
 last to finish."""
-SECONDS = 1e-6, 1e6
+MICROBATCH_SECONDS = 1e-6, 1e6
 """The least and the most that is believed of the time of a microbatch."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Pace:
+class Throughput:
     """How fast a contributor computes."""
 
     threads: int = 1
@@ -34,7 +34,9 @@ class Pace:
     """When it has finished the newest one, or was asked for the first one."""
 
     def measured(self, seconds: float, now: Instant) -> None:
-        seconds = min(max(seconds, SECONDS[0]), SECONDS[1]) if seconds >= 0 else SECONDS[1]
+        seconds = (
+            min(max(seconds, MICROBATCH_SECONDS[0]), MICROBATCH_SECONDS[1]) if seconds >= 0 else MICROBATCH_SECONDS[1]
+        )
         self.seconds = seconds if not self.seconds else 0.75 * self.seconds + 0.25 * seconds
         self.progress_at = now
 
@@ -58,14 +60,14 @@ class Quota:
     peers: Collection[PeerId] = ()
     most: int = 0
 
-    def left(self, work: StepWork) -> int:
-        shares = (share for peer in self.peers for share in work.parts[peer].shares.values())
+    def left(self, assignment: MicrobatchAssignment) -> int:
+        shares = (share for peer in self.peers for share in assignment.workloads[peer].sums.values())
         return self.most - sum(len(share.given) for share in shares if not share.audit)
 
 
-def hand_out(
-    work: StepWork,
-    paces: Mapping[PeerId, Pace],
+def assign_microbatches(
+    assignment: MicrobatchAssignment,
+    speeds: Mapping[PeerId, Throughput],
     able: Collection[PeerId],
     now: Instant,
     quota: Quota = Quota(),
@@ -73,55 +75,64 @@ def hand_out(
 ) -> None:
     """Give microbatches to contributors that will soon have nothing to do, and close the sums of those that get nothing. ``able``: those
     that will soon have the weights. ``busy``: those that still compute the step before. Their shares wait for them."""
-    known = [pace.seconds for pace in paces.values() if pace.seconds]
+    known = [speed.seconds for speed in speeds.values() if speed.seconds]
     usual_s = sum(known) / len(known) if known else 1.0
-    left = quota.left(work)
-    able = {peer for peer in able if not work.parts[peer].auditing and (left > 0 or peer not in quota.peers)}
-    if work.waiting:
-        _give(work, {peer: paces[peer] for peer in work.parts if peer in able}, now, usual_s, quota, busy)
-    if not work.waiting:
-        work.end_repetitions()
+    left = quota.left(assignment)
+    able = {peer for peer in able if not assignment.workloads[peer].auditing and (left > 0 or peer not in quota.peers)}
+    if assignment.waiting:
+        _give(
+            assignment, {peer: speeds[peer] for peer in assignment.workloads if peer in able}, now, usual_s, quota, busy
+        )
+    if not assignment.waiting:
+        assignment.end_repetitions()
         if idle := [
             peer
-            for peer, part in work.parts.items()
-            if part.idle and peer in able and peer not in quota.peers and peer not in busy
+            for peer, workload in assignment.workloads.items()
+            if workload.idle and peer in able and peer not in quota.peers and peer not in busy
         ]:
-            _repeat(work, idle, paces, now, usual_s)
-    for peer, part in work.parts.items():
-        if part.idle:
-            work.close(peer)
+            _repeat(assignment, idle, speeds, now, usual_s)
+    for peer, workload in assignment.workloads.items():
+        if workload.idle:
+            assignment.close(peer)
 
 
 def _give(
-    work: StepWork, paces: Mapping[PeerId, Pace], now: Instant, usual_s: float, quota: Quota, busy: Collection[PeerId]
+    assignment: MicrobatchAssignment,
+    speeds: Mapping[PeerId, Throughput],
+    now: Instant,
+    usual_s: float,
+    quota: Quota,
+    busy: Collection[PeerId],
 ) -> None:
     """Shares follow from the speed, and from the time that is left for computing if all sums are to arrive together. So a contributor on a
     slow line ends earlier, and one that would make the step longer gets nothing."""
-    unfinished = {peer: len(work.parts[peer].unfinished()) for peer in paces}
-    rates = {peer: (_sending_s(work, peer, pace), pace.rate(usual_s)) for peer, pace in paces.items()}
+    unfinished = {peer: len(assignment.workloads[peer].unfinished()) for peer in speeds}
+    rates = {peer: (_sending_s(assignment, peer, speed), speed.rate(usual_s)) for peer, speed in speeds.items()}
     # Nobody is left without work for the sake of one that may hang.
-    prompt = [peer for peer, count in unfinished.items() if not count or not paces[peer].overdue(count, now, usual_s)]
+    prompt = [peer for peer, count in unfinished.items() if not count or not speeds[peer].overdue(count, now, usual_s)]
     if not prompt:
         return
-    end_s = _end_s(sorted(rates[peer] for peer in prompt), len(work.waiting) + sum(unfinished[peer] for peer in prompt))
+    end_s = _end_s(
+        sorted(rates[peer] for peer in prompt), len(assignment.waiting) + sum(unfinished[peer] for peer in prompt)
+    )
     shares = {peer: rate * (end_s - sending_s) for peer, (sending_s, rate) in rates.items() if sending_s < end_s}
-    total, left = sum(shares.values()), quota.left(work)
+    total, left = sum(shares.values()), quota.left(assignment)
     for peer, share in shares.items():
-        pace = paces[peer]
-        if work.waiting and unfinished[peer] <= pace.threads and peer not in busy:
+        speed = speeds[peer]
+        if assignment.waiting and unfinished[peer] <= speed.threads and peer not in busy:
             if not unfinished[peer]:
-                pace.progress_at = now
-            count = max(pace.threads, math.ceil(AT_ONCE * len(work.waiting) * share / total))
+                speed.progress_at = now
+            count = max(speed.threads, math.ceil(CHUNK_SHARE * len(assignment.waiting) * share / total))
             if peer in quota.peers:
                 count = min(count, left)
                 left -= count
-            work.give(peer, count)
+            assignment.give(peer, count)
 
 
-def _sending_s(work: StepWork, peer: PeerId, pace: Pace) -> float:
+def _sending_s(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput) -> float:
     """How long a contributor sends after its next microbatch, at most: a sum that it has closed may still be on its way."""
-    part = work.parts[peer]
-    return pace.upload_s * (1 + any(number < part.sum for number in part.shares))
+    workload = assignment.workloads[peer]
+    return speed.upload_s * (1 + any(number < workload.sum for number in workload.sums))
 
 
 def _end_s(contributors: Sequence[tuple[float, float]], count: int) -> float:
@@ -135,30 +146,38 @@ def _end_s(contributors: Sequence[tuple[float, float]], count: int) -> float:
     return end_s
 
 
-def _repeat(work: StepWork, idle: Sequence[PeerId], paces: Mapping[PeerId, Pace], now: Instant, usual_s: float) -> None:
+def _repeat(
+    assignment: MicrobatchAssignment,
+    idle: Sequence[PeerId],
+    speeds: Mapping[PeerId, Throughput],
+    now: Instant,
+    usual_s: float,
+) -> None:
     """Let contributors that have nothing to do compute what others would deliver later, or should have finished long ago."""
     repeated: set[int] = set()
-    for peer, part in work.parts.items():
-        count = len(part.repeated.keys() - part.computed)
-        if not count or not paces[peer].overdue(count, now, usual_s):  # Else that one may hang, too.
-            repeated.update(part.repeated)
+    for peer, workload in assignment.workloads.items():
+        count = len(workload.repeated.keys() - workload.computed)
+        if not count or not speeds[peer].overdue(count, now, usual_s):  # Else that one may hang, too.
+            repeated.update(workload.repeated)
     late = []
-    for peer, part in work.parts.items():
-        unfinished = [number for number in part.unfinished() if number not in repeated]
-        if unfinished and not part.auditing:
-            pace = paces[peer]
-            late.append((pace.left_s(len(unfinished), now, usual_s), _sending_s(work, peer, pace), unfinished))
+    for peer, workload in assignment.workloads.items():
+        unfinished = [number for number in workload.unfinished() if number not in repeated]
+        if unfinished and not workload.auditing:
+            speed = speeds[peer]
+            late.append((speed.left_s(len(unfinished), now, usual_s), _sending_s(assignment, peer, speed), unfinished))
     # Whoever should have finished long ago comes first, then who needs longest.
     late.sort(key=lambda found: (found[0] >= 0, -abs(found[0])))
     # Those come first that are known to compute, and whose sums are open, so that they need not send another one.
-    free = ((not work.parts[peer].computed, _sending_s(work, peer, paces[peer]), peer) for peer in idle)
+    free = (
+        (not assignment.workloads[peer].computed, _sending_s(assignment, peer, speeds[peer]), peer) for peer in idle
+    )
     for _, own_sending_s, peer in sorted(free) if late else ():
-        own_s = paces[peer].seconds or usual_s
+        own_s = speeds[peer].seconds or usual_s
         wanted = (
             unfinished
             for left_s, sending_s, unfinished in late
             if unfinished and abs(left_s) > own_s + max(own_sending_s - sending_s, 0.0)
         )
-        for unfinished in islice(wanted, paces[peer].threads):
-            work.repeat(peer, unfinished.pop())
-            paces[peer].progress_at = now
+        for unfinished in islice(wanted, speeds[peer].threads):
+            assignment.repeat(peer, unfinished.pop())
+            speeds[peer].progress_at = now

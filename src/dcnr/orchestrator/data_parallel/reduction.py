@@ -18,17 +18,17 @@ from typing import Protocol
 
 from dcnr.config import Limits
 from dcnr.ids import PeerId, Sha256
-from dcnr.orchestrator.data_parallel.transfers import LATE, Order, Orders
+from dcnr.orchestrator.data_parallel.transfers import LATE, OrderId, TransferOrders
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges, joined
 
 
-class Step(Protocol):
+class ReducedStep(Protocol):
     """The step whose sums are added."""
 
     def updaters(self) -> Sequence[PeerId]: ...
 
-    def adders(self) -> Sequence[PeerId]:
+    def reducers(self) -> Sequence[PeerId]:
         """The PNodes that can add."""
 
     def void(self, microbatches: Ranges) -> None:
@@ -48,7 +48,7 @@ class Step(Protocol):
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Piece:
+class _Shard:
     """A slice of a sum, or the total of an adder."""
 
     object: m.Slice
@@ -59,90 +59,92 @@ class _Piece:
     """``None`` = it is lost."""
     at: set[PeerId]
     """Those that have it."""
-    sending: dict[PeerId, Order | None] = field(default_factory=dict)
+    sending: dict[PeerId, OrderId | None] = field(default_factory=dict)
     """By destination; ``None`` = it has failed, and is tried again later."""
     failures: Counter[PeerId] = field(default_factory=Counter)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Junction:
+class _TreeNode:
     """Where pieces of one slice meet: at an adder or, without a parent, at the updaters."""
 
-    slice: int
-    parent: _Junction | None
-    children: list[_Junction] = field(default_factory=list)
-    pieces: dict[Ranges, _Piece] = field(default_factory=dict)
+    index: int
+    parent: _TreeNode | None
+    children: list[_TreeNode] = field(default_factory=list)
+    shards: dict[Ranges, _Shard] = field(default_factory=dict)
     """Slices of sums."""
-    adder: PeerId | None = None
-    adding: Order | None = None
-    total: _Piece | None = None
+    reducer: PeerId | None = None
+    adding: OrderId | None = None
+    total: _Shard | None = None
     sums: int = 0
     """Number of sums here and below."""
 
-    def inputs(self) -> list[_Piece]:
-        return [*self.pieces.values(), *(child.total for child in self.children if child.total is not None)]
+    def inputs(self) -> list[_Shard]:
+        return [*self.shards.values(), *(child.total for child in self.children if child.total is not None)]
 
-    def upwards(self) -> Iterator[_Junction]:
-        junction: _Junction | None = self
-        while junction is not None:
-            yield junction
-            junction = junction.parent
+    def upwards(self) -> Iterator[_TreeNode]:
+        node: _TreeNode | None = self
+        while node is not None:
+            yield node
+            node = node.parent
 
 
-class Adding:
+class TreeReduction:
     """See the module's docstring. Every change is followed by :meth:`advance`."""
 
-    def __init__(self, step: Step, orders: Orders, limits: Limits, *, number: int, slices: int, senders: int) -> None:
+    def __init__(
+        self, step: ReducedStep, orders: TransferOrders, limits: Limits, *, number: int, shards: int, senders: int
+    ) -> None:
         """``number``: of the step. ``senders``: how many contributors are expected."""
         self._step, self._orders, self._limits = step, orders, limits
         self._number = number
-        self._roots = [_Junction(slice=slice, parent=None) for slice in range(slices)]
+        self._roots = [_TreeNode(index=index, parent=None) for index in range(shards)]
         self._direct = senders <= limits.direct_senders_most
-        self._places: list[Sequence[_Junction]] = []
+        self._places: list[Sequence[_TreeNode]] = []
         """For each of the next senders, the junction of each slice."""
         self._expected = senders
-        self._place_of: dict[PeerId, Sequence[_Junction]] = {}
+        self._place_of: dict[PeerId, Sequence[_TreeNode]] = {}
         self._involved = set(step.updaters())
         """Those that send, add or update."""
         self._delivered: set[PeerId] = set()
         """Those that have sent something to another PNode."""
         self._reached: set[PeerId] = set()
         """Those that have received something."""
-        self._sums: dict[Ranges, tuple[PeerId, Sequence[_Junction]]] = {}
+        self._sums: dict[Ranges, tuple[PeerId, Sequence[_TreeNode]]] = {}
         self._complete = False
         """The sums have all microbatches."""
-        self._changed: dict[_Junction, None] = {}
-        self._without_adder: dict[_Junction, None] = {}
+        self._changed: dict[_TreeNode, None] = {}
+        self._without_reducer: dict[_TreeNode, None] = {}
         self._shunned: set[PeerId] = set()
         """Adders that have failed in this step."""
         self._forgiving = False
         """All have failed, and will be tried again."""
         self._blamed: Counter[PeerId] = Counter()
         """By sender: the number of adders that it could not reach."""
-        self._turn = number * slices
+        self._turn = number * shards
         """Adders take turns, also from step to step."""
         self._received: dict[PeerId, list[Sha256]] = {}
 
     # --- sums ---------------------------------------------------------------------------------------------
 
     def take(
-        self, peer: PeerId, microbatches: Ranges, slices: Sequence[m.Slice], digests: Sequence[Sha256] = ()
+        self, peer: PeerId, microbatches: Ranges, objects: Sequence[m.Slice], digests: Sequence[Sha256] = ()
     ) -> None:
         """A contributor has written a sum that counts. With ``digests``, it is not trusted, and an adder checks each slice."""
         if peer not in self._place_of:
             few = len(self._place_of) < self._limits.direct_senders_most
             self._place_of[peer] = self._roots if self._direct and few and not digests else self._next_place()
         # A PNode may have lost its certificate.
-        junctions = self._next_place() if digests and self._place_of[peer] is self._roots else self._place_of[peer]
+        nodes = self._next_place() if digests and self._place_of[peer] is self._roots else self._place_of[peer]
         self._involved.add(peer)
-        self._sums[microbatches] = peer, junctions
-        for junction, each in zip(junctions, slices, strict=True):
-            digest = digests[junction.slice] if digests else Sha256("")
-            piece = _Piece(object=each, microbatches=microbatches, digest=digest, maker=peer, at={peer})
-            junction.pieces[microbatches] = piece
-            self._count(junction, 1)
+        self._sums[microbatches] = peer, nodes
+        for node, each in zip(nodes, objects, strict=True):
+            digest = digests[node.index] if digests else Sha256("")
+            shard = _Shard(object=each, microbatches=microbatches, digest=digest, maker=peer, at={peer})
+            node.shards[microbatches] = shard
+            self._count(node, 1)
 
-    def _next_place(self) -> Sequence[_Junction]:
+    def _next_place(self) -> Sequence[_TreeNode]:
         """If more PNodes send than were expected, for example to a new owner, they get another tree, for as many as all before."""
         if not self._places:
             group = self._limits.reducer_fan_in
@@ -155,20 +157,20 @@ class Adding:
         """A sum does not count. Nothing happens if that is known."""
         if microbatches in self._sums:
             self._complete = False
-            for junction in self._sums.pop(microbatches)[1]:
-                self._stop_sending(junction.pieces.pop(microbatches))
-                self._count(junction, -1)
+            for node in self._sums.pop(microbatches)[1]:
+                self._stop_sending(node.shards.pop(microbatches))
+                self._count(node, -1)
             self._step.void(microbatches)
 
     def makers(self) -> dict[Ranges, PeerId]:
         """The sums that count, with their contributors."""
         return {microbatches: peer for microbatches, (peer, _) in self._sums.items()}
 
-    def _count(self, leaf: _Junction, sums: int) -> None:
+    def _count(self, leaf: _TreeNode, sums: int) -> None:
         """A sum more or less: the totals above it are not those that are wanted."""
-        for junction in leaf.upwards():
-            junction.sums += sums
-            self._drop_total(junction)
+        for node in leaf.upwards():
+            node.sums += sums
+            self._drop_total(node)
 
     def complete(self) -> None:
         """The sums have each microbatch, so their totals are wanted."""
@@ -185,7 +187,7 @@ class Adding:
 
     def lacking(self, updater: PeerId) -> int:
         """The number of pieces that wait for an updater."""
-        return sum(updater not in piece.at for root in self._roots for piece in root.inputs())
+        return sum(updater not in shard.at for root in self._roots for shard in root.inputs())
 
     # --- losses -------------------------------------------------------------------------------------------
 
@@ -195,78 +197,78 @@ class Adding:
             return
         stays = peer in self._step.updaters()
         self._changed |= dict.fromkeys(self._roots)  # It may have been an updater.
-        for junction in _below(self._roots):
-            if junction.adder == peer:
-                self._dismiss(junction)
-            for piece in junction.inputs():
+        for node in _below(self._roots):
+            if node.reducer == peer:
+                self._dismiss(node)
+            for shard in node.inputs():
                 if not stays:
-                    piece.at.discard(peer)
-                if piece.maker == peer:
-                    self._stop_sending(piece)
-                    piece.maker = None
-                    self._changed[junction] = None
+                    shard.at.discard(peer)
+                if shard.maker == peer:
+                    self._stop_sending(shard)
+                    shard.maker = None
+                    self._changed[node] = None
 
     def end(self, needed: Collection[Sha256] = ()) -> None:
         """The step is done, or given up. Nothing is called afterwards. ``needed``: objects that stay, even if a stranger has called them its
         sum."""
-        for junction in _below(self._roots):
-            self._drop_total(junction)
-            for piece in junction.pieces.values():
-                self._stop_sending(piece)
+        for node in _below(self._roots):
+            self._drop_total(node)
+            for shard in node.shards.values():
+                self._stop_sending(shard)
         for peer, objects in self._received.items():
             self._orders.unused(peer, (sha256 for sha256 in objects if sha256 not in needed))
 
-    def _dismiss(self, junction: _Junction) -> None:
+    def _dismiss(self, node: _TreeNode) -> None:
         """Another adder is chosen if the total is still needed."""
-        junction.adder = None
-        self._stop_adding(junction)
-        for piece in junction.inputs():
-            self._stop_sending(piece)
+        node.reducer = None
+        self._stop_adding(node)
+        for shard in node.inputs():
+            self._stop_sending(shard)
 
-    def _drop_total(self, junction: _Junction) -> None:
-        if junction.total is not None:
-            self._stop_sending(junction.total)
-            junction.total = None
+    def _drop_total(self, node: _TreeNode) -> None:
+        if node.total is not None:
+            self._stop_sending(node.total)
+            node.total = None
             # Nobody has cared meanwhile whether the pieces below it are still there.
-            self._changed |= dict.fromkeys(_below(junction.children))
-        self._stop_adding(junction)
+            self._changed |= dict.fromkeys(_below(node.children))
+        self._stop_adding(node)
 
-    def _stop_adding(self, junction: _Junction) -> None:
-        if junction.adding is not None:
-            self._orders.cancel(junction.adding)
-            junction.adding = None
-        self._changed[junction] = None
+    def _stop_adding(self, node: _TreeNode) -> None:
+        if node.adding is not None:
+            self._orders.cancel(node.adding)
+            node.adding = None
+        self._changed[node] = None
 
-    def _stop_sending(self, piece: _Piece) -> None:
-        for order in piece.sending.values():
+    def _stop_sending(self, shard: _Shard) -> None:
+        for order in shard.sending.values():
             if order is not None:
                 self._orders.cancel(order)
-        piece.sending = {}
+        shard.sending = {}
 
     # --- what is missing ----------------------------------------------------------------------------------
 
     def advance(self) -> None:
         """Give the orders that follow from what has changed."""
-        self._changed |= self._without_adder
-        self._without_adder = {}
-        adders: list[PeerId] | None = None
+        self._changed |= self._without_reducer
+        self._without_reducer = {}
+        reducers: list[PeerId] | None = None
         while self._changed:
             changed, self._changed = self._changed, {}
-            for junction in changed:
-                if not junction.sums or any(above.total is not None for above in junction.upwards()):
+            for node in changed:
+                if not node.sums or any(above.total is not None for above in node.upwards()):
                     continue
-                if junction.parent is not None and junction.adder is None:
-                    adders = self._able() if adders is None else adders
-                    if not adders:
-                        self._without_adder[junction] = None
+                if node.parent is not None and node.reducer is None:
+                    reducers = self._able() if reducers is None else reducers
+                    if not reducers:
+                        self._without_reducer[node] = None
                         continue
                     self._turn += 1
-                    junction.adder = adders[self._turn % len(adders)]
-                    self._involved.add(junction.adder)
-                self._advance(junction)
+                    node.reducer = reducers[self._turn % len(reducers)]
+                    self._involved.add(node.reducer)
+                self._order_missing(node)
 
     def _able(self) -> list[PeerId]:
-        found = self._step.adders()
+        found = self._step.reducers()
         able = [peer for peer in found if peer not in self._shunned]
         if found and not able and not self._forgiving:
             self._forgiving = True
@@ -278,130 +280,129 @@ class Adding:
     def _forgive(self) -> None:
         self._shunned, self._forgiving = set(), False
 
-    def _advance(self, junction: _Junction) -> None:
-        wanted = self._step.updaters() if junction.adder is None else [junction.adder]
-        for piece in junction.inputs():
-            if not piece.at.issuperset(wanted) or piece.sending:
-                self._bring(junction, piece, wanted)
-        if junction.adder and junction.adding is None and self._complete and self._has_all(junction, wanted):
-            ended = partial(self._added, junction)
-            slices = len(self._roots)
-            junction.adding = self._orders.add(junction.adder, self._number, slices, _summands(junction), ended)
+    def _order_missing(self, node: _TreeNode) -> None:
+        wanted = self._step.updaters() if node.reducer is None else [node.reducer]
+        for shard in node.inputs():
+            if not shard.at.issuperset(wanted) or shard.sending:
+                self._bring(node, shard, wanted)
+        if node.reducer and node.adding is None and self._complete and self._has_all(node, wanted):
+            ended = partial(self._added, node)
+            node.adding = self._orders.add(node.reducer, self._number, len(self._roots), _summands(node), ended)
 
     @staticmethod
-    def _has_all(junction: _Junction, peers: Collection[PeerId]) -> bool:
-        added = all(child.total is not None for child in junction.children if child.sums)
-        return added and all(piece.at.issuperset(peers) for piece in junction.inputs())
+    def _has_all(node: _TreeNode, peers: Collection[PeerId]) -> bool:
+        added = all(child.total is not None for child in node.children if child.sums)
+        return added and all(shard.at.issuperset(peers) for shard in node.inputs())
 
-    def _bring(self, junction: _Junction, piece: _Piece, wanted: Sequence[PeerId]) -> None:
-        for peer in [peer for peer in piece.sending if peer not in wanted]:  # An updater that is lost.
-            if (order := piece.sending.pop(peer)) is not None:
+    def _bring(self, node: _TreeNode, shard: _Shard, wanted: Sequence[PeerId]) -> None:
+        for peer in [peer for peer in shard.sending if peer not in wanted]:  # An updater that is lost.
+            if (order := shard.sending.pop(peer)) is not None:
                 self._orders.cancel(order)
         for peer in wanted:
-            if peer in piece.at or peer in piece.sending:
+            if peer in shard.at or peer in shard.sending:
                 continue
-            if piece.maker is None:
-                self._make_again(junction, piece)
+            if shard.maker is None:
+                self._make_again(node, shard)
                 return
-            self._received.setdefault(peer, []).append(piece.object.sha256)
-            ended = partial(self._sent, junction, piece, peer)
-            piece.sending[peer] = self._orders.send(piece.maker, self._number, piece.object, peer, ended)
+            self._received.setdefault(peer, []).append(shard.object.sha256)
+            ended = partial(self._sent, node, shard, peer)
+            shard.sending[peer] = self._orders.send(shard.maker, self._number, shard.object, peer, ended)
 
-    def _make_again(self, junction: _Junction, piece: _Piece) -> None:
-        if junction.pieces.get(piece.microbatches) is piece:
-            self._step.doubt(self._sums[piece.microbatches][0])
-            self.void(piece.microbatches)
-        for child in junction.children:
-            if child.total is piece:
+    def _make_again(self, node: _TreeNode, shard: _Shard) -> None:
+        if node.shards.get(shard.microbatches) is shard:
+            self._step.doubt(self._sums[shard.microbatches][0])
+            self.void(shard.microbatches)
+        for child in node.children:
+            if child.total is shard:
                 self._drop_total(child)
 
     # --- outcomes -----------------------------------------------------------------------------------------
 
-    def _sent(self, junction: _Junction, piece: _Piece, peer: PeerId, outcome: m.Outcome) -> None:
+    def _sent(self, node: _TreeNode, shard: _Shard, peer: PeerId, outcome: m.Outcome) -> None:
         if not outcome.failure:
-            del piece.sending[peer]
-            piece.at.add(peer)
-            self._delivered.update([piece.maker] if piece.maker else [])
+            del shard.sending[peer]
+            shard.at.add(peer)
+            self._delivered.update([shard.maker] if shard.maker else [])
             self._reached.add(peer)
-            self._changed[junction] = None
+            self._changed[node] = None
             return
 
         def again() -> None:
-            if piece.sending.get(peer, True) is None:
-                del piece.sending[peer]
-                self._changed[junction] = None
+            if shard.sending.get(peer, True) is None:
+                del shard.sending[peer]
+                self._changed[node] = None
 
-        piece.sending[peer] = None
+        shard.sending[peer] = None
         self._step.later(again)
-        piece.failures[peer] += 1
-        if piece.maker is not None:
-            self._blame(junction, piece, piece.maker, peer, outcome.failure)
+        shard.failures[peer] += 1
+        if shard.maker is not None:
+            self._blame(node, shard, shard.maker, peer, outcome.failure)
 
-    def _blame(self, junction: _Junction, piece: _Piece, sender: PeerId, peer: PeerId, failure: str) -> None:
+    def _blame(self, node: _TreeNode, shard: _Shard, sender: PeerId, peer: PeerId, failure: str) -> None:
         """A piece has not arrived at ``peer``. Either of the two may be at fault."""
-        limits, failures, guilty = self._limits, piece.failures[peer], failure == LATE
-        if junction.adder is None:
+        limits, failures, guilty = self._limits, shard.failures[peer], failure == LATE
+        if node.reducer is None:
             # Updaters are not replaced so soon. One that lacks what the other one has is.
             guilty |= failures * limits.contribution_interval_s >= limits.summing_patience_s
-            guilty &= piece.at.isdisjoint(self._step.updaters())
+            guilty &= shard.at.isdisjoint(self._step.updaters())
         elif not guilty and failures >= limits.exchange_attempts:
-            del piece.failures[peer]
+            del shard.failures[peer]
             self._blamed[sender] += peer in self._reached or sender not in self._delivered
             guilty = self._blamed[sender] > limits.exchange_attempts
             if peer in self._reached:
-                self._dismiss(junction)
+                self._dismiss(node)
             else:
                 self._shun(peer)
         if guilty:
             self._step.leave_out(sender, f"its sum does not arrive: {failure}")
 
-    def _added(self, junction: _Junction, outcome: m.Outcome) -> None:
-        adder, junction.adding = junction.adder, None
-        assert adder is not None
-        assert junction.parent is not None
-        for place, summand in enumerate(_summands(junction)):
+    def _added(self, node: _TreeNode, outcome: m.Outcome) -> None:
+        reducer, node.adding = node.reducer, None
+        assert reducer is not None
+        assert node.parent is not None
+        for place, summand in enumerate(_summands(node)):
             if summand.digest and place in outcome.unusable:
                 peer, _ = self._sums[summand.microbatches]
                 self._step.refuse(peer, f"its sum cannot be used: {outcome.failure}")
                 return
         if len(outcome.total) != 1 or not outcome.total[0].is_valid():
             # What it has received may be gone, so it has to be sent again, whoever adds it.
-            for piece in junction.inputs():
-                if piece.maker != adder:
-                    piece.at.discard(adder)
-            self._shun(adder)
+            for shard in node.inputs():
+                if shard.maker != reducer:
+                    shard.at.discard(reducer)
+            self._shun(reducer)
             return
-        microbatches = joined(piece.microbatches for piece in junction.inputs())
-        junction.total = _Piece(object=outcome.total[0], microbatches=microbatches, maker=adder, at={adder})
-        self._changed[junction.parent] = None
+        microbatches = joined(shard.microbatches for shard in node.inputs())
+        node.total = _Shard(object=outcome.total[0], microbatches=microbatches, maker=reducer, at={reducer})
+        self._changed[node.parent] = None
 
-    def _shun(self, adder: PeerId) -> None:
-        self._shunned.add(adder)
-        for junction in _below(self._roots):
-            if junction.adder == adder:
-                self._dismiss(junction)
+    def _shun(self, reducer: PeerId) -> None:
+        self._shunned.add(reducer)
+        for node in _below(self._roots):
+            if node.reducer == reducer:
+                self._dismiss(node)
 
 
-def _grow(parent: _Junction, senders: int, group: int) -> list[_Junction]:
+def _grow(parent: _TreeNode, senders: int, group: int) -> list[_TreeNode]:
     """Add a tree below a junction, in which no adder receives more than ``group`` pieces. Returns its leaves."""
-    junction = _Junction(slice=parent.slice, parent=parent)
-    parent.children.append(junction)
+    node = _TreeNode(index=parent.index, parent=parent)
+    parent.children.append(node)
     if senders <= group:
-        return [junction]
+        return [node]
     count = min(-(-senders // group), group)
-    return [leaf for _ in range(count) for leaf in _grow(junction, -(-senders // count), group)]
+    return [leaf for _ in range(count) for leaf in _grow(node, -(-senders // count), group)]
 
 
-def _below(level: Sequence[_Junction]) -> Iterator[_Junction]:
+def _below(level: Sequence[_TreeNode]) -> Iterator[_TreeNode]:
     """These junctions, and all below them."""
     while level:
         yield from level
-        level = [child for junction in level for child in junction.children]
+        level = [child for node in level for child in node.children]
 
 
-def _summands(junction: _Junction) -> tuple[m.Summand, ...]:
-    pieces = sorted(junction.inputs(), key=lambda piece: piece.microbatches)
+def _summands(node: _TreeNode) -> tuple[m.Summand, ...]:
+    shards = sorted(node.inputs(), key=lambda shard: shard.microbatches)
     return tuple(
-        m.Summand(slice=junction.slice, sha256=p.object.sha256, microbatches=p.microbatches, digest=p.digest)
-        for p in pieces
+        m.Summand(slice=node.index, sha256=p.object.sha256, microbatches=p.microbatches, digest=p.digest)
+        for p in shards
     )

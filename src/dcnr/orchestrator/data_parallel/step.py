@@ -1,337 +1,378 @@
-"""One step of a session with contributors, from the first microbatch that is handed out until the updaters have all sums."""
+"""One data-parallel training step: assign microbatches, drop stragglers, reduce and audit the gradients, and update the weights.
+
+:meth:`DataParallelStep._run` is the step from start to end.
+"""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from dcnr.errors import ProtocolError
+from dcnr.flow import Asked
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.data_parallel.step_audit import Checks
-from dcnr.orchestrator.audit.data_parallel.untrusted import Strangers
-from dcnr.orchestrator.data_parallel.assignment import StepWork, WrittenSum
-from dcnr.orchestrator.data_parallel.exchange import Exchange
-from dcnr.orchestrator.data_parallel.load_balancing import Pace, hand_out
-from dcnr.orchestrator.data_parallel.publishing import Publishing
-from dcnr.orchestrator.data_parallel.reduction import Adding
+from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
+from dcnr.orchestrator.audit.data_parallel.step_audit import StepAudit
+from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.collectives import Collectives
+from dcnr.orchestrator.data_parallel.contributors import Contributor
+from dcnr.orchestrator.data_parallel.load_balancing import assign_microbatches
+from dcnr.orchestrator.data_parallel.reduction import TreeReduction
+from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
+from dcnr.orchestrator.session.failures import Failures
+from dcnr.orchestrator.session.reports import Reports
+from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges, microbatches
 from dcnr.session.shards import sum_bytes
 
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
+
+@dataclass(frozen=True, slots=True)
+class StepContext:
+    """The collaborators of a data-parallel step, which outlive it."""
+
+    session: Session
+    contributors: Mapping[PeerId, Contributor]
+    collectives: Collectives
+    updates: WeightUpdates
+    trust: ContributorTrust
+    failures: Failures
+    reports: Reports
 
 
-@dataclass(slots=True, kw_only=True)
-class Contributor:
-    """What is known of one, from step to step."""
+class DataParallelStep:
+    """Begins and runs the next step of ``steps``. ``previous`` is the step before it, if that is still open because of ``--delay``.
 
-    pace: Pace = field(default_factory=Pace)
-    ready: bool = False
-    """It has answered to the newest placement."""
-    refusal: str = ""
-    """Why it does not contribute."""
-    asked_later: bool = False
-    """It will be asked again."""
-    version: str = ""
-    """Of its weights."""
-    way: tuple[m.Weights, ...] = ()
-    """How it was told to get the newest ones."""
-    number: int = 0
-    """Of the newest :class:`~dcnr.protocol.messages.Work`."""
-    brings: tuple[m.StepContribution, ...] = ()
-    """What it has from a previous owner, until this one begins these steps."""
+    Call :meth:`advance` after every change.
+    """
 
-
-class SharedStep:
-    """It begins the next step of ``steps``. Every change is followed by :meth:`advance`."""
-
-    def __init__(
-        self,
-        owner: Owner,
-        steps: StepMachine,
-        peers: Mapping[PeerId, Contributor],
-        exchange: Exchange,
-        publishing: Publishing,
-        strangers: Strangers,
-        before: SharedStep | None,
-    ) -> None:
-        """``before``: with a delay, the step before, if that is not done."""
-        self._owner, self._steps, self._peers = owner, steps, peers
-        self._exchange, self._publishing = exchange, publishing
-        self._work = StepWork(steps.begin(), owner.recipe.microbatches, exchange.slices)
-        self.step = self._work.step
-        self.version = publishing.versions.read_by(self.step)
-        """Of its weights."""
-        self._before = before
+    def __init__(self, context: StepContext, steps: StepMachine, previous: DataParallelStep | None) -> None:
+        self._context, self._steps, self._previous = context, steps, previous
+        self._session = session = context.session
+        self._contributors, self._collectives = context.contributors, context.collectives
+        self._updates, self._trust = context.updates, context.trust
+        self.step = steps.begin()
+        self.version = self._updates.versions.read_by(self.step)
+        """Version hash of the weights with which the step's gradients are computed."""
+        self._assignment = MicrobatchAssignment(self.step, session.recipe.microbatches, self._collectives.shards)
+        self._audit = StepAudit(session, self, self._assignment, self._trust, self._collectives.orders)
+        self._reduction: TreeReduction | None = None
+        """The reduction of the step's gradients. It is created with the first complete sum."""
         self._sent_at: dict[PeerId, Instant] = {}
-        self._strangers = strangers
-        strangers.begin_step(self._work.step)
+        self._owed: dict[PeerId, set[tuple[str, int]]] = {}
+        """Per contributor, the quick actions that were outstanding at the last check for stragglers."""
+        self._stragglers_checked_at = session.effects.awake
+        self._left_out: dict[PeerId, str] = {}
+        """Contributors that were dropped from this step, with the reason."""
         self._doubted: set[PeerId] = set()
         self._alarmed: dict[PeerId, None] = {}
-        """Those that have reported numbers which are not finite."""
-        self._checks = Checks(owner, self, self._work, self._strangers, exchange.orders)
-        self._owed: dict[PeerId, set[tuple[str, int]]] = {}
-        self._looked_at = owner.effects.awake
-        """When it was last seen what the contributors owe."""
-        self._adding: Adding | None = None
-        """From the first sum on."""
-        self._left_out: dict[PeerId, str] = {}
-        """Those that compute nothing more in this step, and why."""
+        """Contributors that have reported a non-finite loss or gradient."""
         self._not_finite: set[int] = set()
-        """Microbatches that somebody has found not to be finite."""
-        self._deciding_later = False
-        self._ended = False
-        self._costs = [cost.node_id for cost in owner.network.definition.costs]
-        self._measures = [x.name for x in owner.network.definition.metrics if x.type == "activation_rms"]
+        """Microbatches that a trusted contributor has found to be non-finite."""
+        self._wake: Callable[[bool], None] = lambda by_timer: None
+        self._timer_set = self._ended = False
+        self._published: m.Published | None = None
+        self._costs = [cost.node_id for cost in session.network.definition.costs]
+        self._measures = [x.name for x in session.network.definition.metrics if x.type == "activation_rms"]
+        session.effects.flows.start(self._run())
 
-    def end(self, *, done: bool) -> None:
-        """``done``: the updaters have used its sums."""
-        self._ended, self._before = True, None
-        self._checks.end()
-        if self._adding is None:
-            return
-        self._adding.end({each.sha256 for weights in self._publishing.versions.objects for each in weights.slices})
-        for peer in self._alarmed if done else ():  # Others have found them finite.
+    # --- the step -------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        # 1. All contributors that are ready take part. Others join with their first report.
+        self._trust.begin_step(self.step)
+        for peer, contributor in self._contributors.items():
+            if contributor.computes:
+                self._join(peer, contributor.inherited)
+        # 2. Computation, reduction and audits overlap, until the updaters hold the gradient of every microbatch exactly once.
+        while await self._round():
+            if (summands := self._reduced()) is not None and (loss := self._steps.loss_so_far(self.step)) is not None:
+                # 3. The updaters take the optimizer step.
+                self._updates.request(self.step, summands, loss=loss)
+                break
+        # 4. Until they have published the new weights, PNodes may still join or be lost.
+        while await self._round():
+            pass
+        # 5. Clean up, and credit the contributors.
+        self._audit.end()
+        if self._reduction is not None:
+            self._reduction.end({each.sha256 for weights in self._updates.versions.objects for each in weights.slices})
+            self._credit(self._reduction)
+        # 6. Report the step as done, unless it was discarded.
+        if self._published is not None:
+            self._complete(self._published)
+
+    async def _round(self) -> bool:
+        """Wait for a change, then do one round of scheduling. Returns ``False`` when the step has ended instead."""
+        while not self._ended:
+            by_timer = await Asked(self._wait)
+            if self._ended:
+                break
+            if not by_timer:
+                self._drop_stragglers()
+                self._reduce()
+                if self._defer():
+                    continue
+            self._audit.advance()
+            if self._ended or not self._session.running:
+                continue  # An audit has found a wrong sum that was already applied.
+            self._reduce()
+            self._assign()
+            for peer in list(self._assignment.changed):
+                self._send_work(peer)
+            return True
+        return False
+
+    def _wait(self, wake: Callable[[bool], None]) -> None:
+        self._wake = wake
+
+    def _defer(self) -> bool:
+        """Whether scheduling is left to a timer. With many contributors it is slow, so one round handles the messages of some time."""
+        effects, count = self._session.effects, len(self._assignment.workloads)
+
+        def due() -> None:
+            self._timer_set = False
+            if not self._ended and self._session.running:
+                self._wake(True)
+                self._collectives.send()
+
+        if (many := count > effects.limits.reducer_fan_in) and not self._timer_set:
+            self._timer_set = True
+            effects.after(effects.limits.hand_out_s_per_pnode * count, due)
+        return many
+
+    def advance(self) -> None:
+        self._wake(False)
+
+    def end(self, published: m.Published | None) -> None:
+        """End the step with the result that the updaters have published; ``None`` = the step is discarded."""
+        self._ended, self._previous, self._published = True, None, published
+        self.advance()
+
+    def _reduced(self) -> tuple[m.Summand, ...] | None:
+        """The shards of the step's total gradient, once they are audited and the updaters are ready for them."""
+        waits = self._updates.busy or self._updates.versions.step < self.step - 1
+        if self._reduction is None or waits or self._audit.busy or not self._assignment.complete:
+            return None
+        return self._reduction.summands()
+
+    def _credit(self, reduction: TreeReduction) -> None:
+        """Record whose sums were applied, and which of them were audited."""
+        done = self._published is not None
+        for peer in self._alarmed if done else ():  # Others have found their microbatches finite.
             self.doubt(peer)
-        counts, passed, makers = Counter[PeerId](), self._checks.passed, self._adding.makers() if done else {}
-        for found, peer in makers.items():
-            counts[peer] += sum(last - first + 1 for first, last in found)
-        unaudited = {peer for found, peer in makers.items() if found not in passed}
+        counts, passed, makers = Counter[PeerId](), self._audit.passed, reduction.makers() if done else {}
+        for ranges, peer in makers.items():
+            counts[peer] += sum(last - first + 1 for first, last in ranges)
+        unaudited = {peer for ranges, peer in makers.items() if ranges not in passed}
         # Of several audits of one PNode, that with the least proof counts.
-        ranked = sorted(passed, key=lambda found: all(map(self._strangers.has, passed[found])))
-        auditors = {
-            makers[found]: passed[found] for found in ranked if found in makers and makers[found] not in unaudited
-        }
-        self._strangers.counted(self._work.step, counts, auditors)
+        ranked = sorted(passed, key=lambda ranges: all(map(self._trust.is_untrusted, passed[ranges])))
+        auditors = {makers[each]: passed[each] for each in ranked if each in makers and makers[each] not in unaudited}
+        self._trust.counted(self.step, counts, auditors)
 
-    # --- who takes part -------------------------------------------------------------------------------------
+    def _complete(self, published: m.Published) -> None:
+        for vnode in self._steps.updating:
+            self._steps.updated(self.step, vnode, vnode not in published.not_finite)
+        self._steps.metrics(self.step, ((value.name, value.value) for value in published.metrics))
+        self._steps.scaled(self.step, published.grad_scale)
+        self._context.failures.check_finite(self.step)
+        if self._session.running:
+            self._context.reports.finish_steps()
 
-    def join(self, peer: PeerId, steps: Sequence[m.StepContribution]) -> None:
-        """``steps``: of its newest report, if that may be about this step."""
-        recipe, work, said = self._owner.recipe, self._work, self._own(steps)
-        size_bytes = sum_bytes(self._exchange.values, recipe.gradient_bits, work.count // len(self._peers))
-        if peer == self._exchange.storing():  # A checkpoint takes half of its line.
-            size_bytes += min(self._owner.peer_snapshots.size_bytes, size_bytes)
-        alone = self.updaters() == [peer]
-        self._peers[peer].pace.upload_s = 0.0 if alone else self._owner.effects.nodes.upload_s(peer, size_bytes)
-        if said is None:
-            work.join(peer)
+    # --- contributors and stragglers ------------------------------------------------------------------------
+
+    def _join(self, peer: PeerId, steps: Sequence[m.StepContribution]) -> None:
+        """Add a contributor to the step. ``steps`` are from its newest report, and may hold sums that it computed for a previous owner."""
+        session, assignment, report = self._session, self._assignment, self._own(steps)
+        count = assignment.count // len(self._contributors)
+        size_bytes = sum_bytes(self._collectives.values, session.recipe.gradient_bits, count)
+        if peer == self._collectives.storing():  # A checkpoint takes half of its uplink.
+            size_bytes += min(session.peer_snapshots.size_bytes, size_bytes)
+        upload_s = 0.0 if self.updaters() == [peer] else session.effects.nodes.upload_s(peer, size_bytes)
+        self._contributors[peer].throughput.upload_s = upload_s
+        if report is None:
+            assignment.join(peer)
         else:  # Without an order of this owner, it adds nothing to its sums.
-            work.join(
-                peer,
-                said.sums,
-                [each.microbatch for each in said.computed],
-                take=said.number == 0 and not self._strangers.has(peer),
-            )
+            take = report.number == 0 and not self._trust.is_untrusted(peer)
+            assignment.join(peer, report.sums, [each.microbatch for each in report.computed], take=take)
 
     def _own(self, steps: Sequence[m.StepContribution]) -> m.StepContribution | None:
         return next((each for each in steps if each.step == self.step), None)
 
     def lost(self, peer: PeerId) -> None:
-        """Others compute what it has not delivered. It may also have been one of the updaters."""
+        """Reassign the microbatches and shards that a lost contributor, reducer or updater has not delivered."""
         self._take_sums()
-        self._work.lost(peer)
-        if self._adding is not None:
-            self._adding.lost(peer)
+        self._assignment.lost(peer)
+        if self._reduction is not None:
+            self._reduction.lost(peer)
+
+    def _drop_stragglers(self) -> None:
+        """Drop the contributors that have owed the same quick action for ``summing_patience_s``: they hang, or stall on purpose.
+
+        Contributors that only compute slowly stay, and others repeat their microbatches (:mod:`.load_balancing`).
+        """
+        effects, assignment = self._session.effects, self._assignment
+        if not effects.reached(Instant(self._stragglers_checked_at + effects.limits.summing_patience_s)):
+            return
+        before, self._owed = self._owed, {peer: assignment.owed(peer) for peer in assignment.workloads}
+        self._stragglers_checked_at = effects.awake
+        for peer, owed in self._owed.items():
+            if not owed.isdisjoint(before.get(peer, ())):
+                self.leave_out(peer, f"it has not answered within {effects.limits.summing_patience_s:.0f} s")
 
     def leave_out(self, peer: PeerId, reason: str) -> None:
-        """Go on without a contributor until the step is done, unless it is the last one that can add sums."""
-        if peer in self._work.parts and any(other != peer for other in self._trusted()):
-            self._owner.effects.emit("contributor_left_out", self._owner.id, {"peer": peer, "reason": reason})
+        """Drop a straggler for the rest of the step, unless it is the last PNode that can be a reducer."""
+        if peer in self._assignment.workloads and any(other != peer for other in self._trusted()):
+            self._session.effects.emit("contributor_left_out", self._session.id, {"peer": peer, "reason": reason})
             self._left_out[peer] = reason
             self.lost(peer)
         self.doubt(peer)
 
     def doubt(self, peer: PeerId) -> None:
-        """A PNode has held up the step."""
+        """Count against a PNode that it has delayed this step, at most once."""
         if peer not in self._doubted:
             self._doubted.add(peer)
-            self._strangers.doubt(peer)
+            self._trust.doubt(peer)
 
     def refuse(self, peer: PeerId, reason: str, *, doubt: bool = True) -> None:
-        """None of the sums of a contributor counts, and it is left out. ``doubt``: it is at fault."""
-        assert self._adding is not None
+        """Discard all sums of a contributor and drop it from the step. ``doubt``: the contributor is at fault."""
+        assert self._reduction is not None
         if doubt:
             self.leave_out(peer, reason)
         self._left_out.setdefault(peer, reason)
         self.lost(peer)
-        for found, maker in self._adding.makers().items():
+        for ranges, maker in self._reduction.makers().items():
             if maker == peer:
-                self._adding.void(found)
-
-    def _look(self) -> None:
-        """Go on without contributors that hold up the step, because their processes hang or on purpose."""
-        effects, work = self._owner.effects, self._work
-        if not effects.reached(Instant(self._looked_at + effects.limits.summing_patience_s)):
-            return
-        before, self._owed = self._owed, {peer: work.owed(peer) for peer in work.parts}
-        self._looked_at = effects.awake
-        for peer, owed in self._owed.items():
-            if not owed.isdisjoint(before.get(peer, ())):
-                self.leave_out(peer, f"it has not answered within {effects.limits.summing_patience_s:.0f} s")
+                self._reduction.void(ranges)
 
     def repeat_to(self, peer: PeerId) -> None:
-        """A link was opened."""
-        if peer in self._work.parts:
-            self._work.changed[peer] = None
+        """Resend a contributor's work order on its new link."""
+        if peer in self._assignment.workloads:
+            self._assignment.changed[peer] = None
 
-    def _opened(self) -> list[PeerId]:
-        """The contributors whose processes have opened the session."""
-        return [peer for peer in self._work.parts if self._peers[peer].version]
+    def _trusted(self) -> list[PeerId]:
+        """The trusted contributors of this step that have loaded weights."""
+        loaded = (peer for peer in self._assignment.workloads if self._contributors[peer].version)
+        return [peer for peer in loaded if not self._trust.is_untrusted(peer)]
 
     def _has_weights(self, peer: PeerId) -> bool:
-        """Or will soon have them."""
-        return self._publishing.versions.is_near(self._peers[peer].version) or peer in self.updaters()
+        """Whether a contributor has the step's weights, or needs only deltas to get them."""
+        return self._updates.versions.is_near(self._contributors[peer].version) or peer in self.updaters()
 
     def computes(self, peer: PeerId) -> bool:
         """Whether a contributor has microbatches of this step to compute."""
-        return not self._ended and peer in self._work.parts and not self._work.parts[peer].idle
+        return not self._ended and peer in self._assignment.workloads and not self._assignment.workloads[peer].idle
 
-    def state(self, peer: PeerId) -> str:
-        """What a contributor does, for people."""
-        part = self._work.parts.get(peer)
-        if part is None:
+    def describe(self, peer: PeerId) -> str:
+        """A contributor's activity in this step, as a sentence for users."""
+        workload = self._assignment.workloads.get(peer)
+        if workload is None:
             return "it waits for the next step" + (f": {self._left_out[peer]}" if peer in self._left_out else "")
         if not self._has_weights(peer):
             return "it gets the weights"
-        added, more = sum(len(share.has) for share in part.shares.values()), len(part.unfinished())
-        said = f"it has computed {added} microbatches of step {self._work.step}, and has {more} more"
-        if not added and not more and (upload_s := self._peers[peer].pace.upload_s) >= 1:
-            said += f"; its line would need {upload_s:.0f} s for a sum of gradients"
-        return said
+        added, more = sum(len(each.added) for each in workload.sums.values()), len(workload.unfinished())
+        text = f"it has computed {added} microbatches of step {self.step}, and has {more} more"
+        if not added and not more and (upload_s := self._contributors[peer].throughput.upload_s) >= 1:
+            text += f"; its uplink would need {upload_s:.0f} s for a sum of gradients"
+        return text
 
     def lacking(self, updater: PeerId) -> int:
-        """The number of sums and slices that wait for an updater."""
-        return len(self._work.unwritten(updater)) + (0 if self._adding is None else self._adding.lacking(updater))
+        """The number of sums and shards that wait for an updater."""
+        shards = 0 if self._reduction is None else self._reduction.lacking(updater)
+        return len(self._assignment.unwritten(updater)) + shards
 
     # --- microbatches ---------------------------------------------------------------------------------------
 
-    def advance(self) -> None:
-        """Decide at once or, if that takes long because there are many contributors, for all messages of some time."""
-        effects, count = self._owner.effects, len(self._work.parts)
-        if self._ended:
-            return
-        self._look()
-        self._add()
-        if count <= effects.limits.reducer_fan_in:
-            self._decide()
-        elif not self._deciding_later:
-            self._deciding_later = True
-            effects.after(effects.limits.hand_out_s_per_pnode * count, self._decide_later)
+    def _assign(self) -> None:
+        """Assign microbatches to the contributors that have the weights. The step does not wait for one that downloads full weights."""
+        workloads, untrusted = self._assignment.workloads, self._trust.is_untrusted
+        able = {peer for peer in workloads if self._has_weights(peer)}
+        if all(map(untrusted, able)):  # Trusted ones that were dropped take part again with their next reports.
+            self._left_out = {peer: why for peer, why in self._left_out.items() if untrusted(peer)}
+        speeds = {peer: self._contributors[peer].throughput for peer in workloads}
+        busy = () if self._previous is None else set(filter(self._previous.computes, able))
+        quota = self._trust.newcomers(workloads)
+        assign_microbatches(self._assignment, speeds, able, self._session.effects.now, quota, busy)
 
-    def _decide_later(self) -> None:
-        self._deciding_later = False
-        if not self._ended and self._owner.running:
-            self._decide()
-            self._exchange.send()
-
-    def _decide(self) -> None:
-        """Hand out microbatches, and let the updaters end the step."""
-        work = self._work
-        self._checks.advance()
-        if self._ended or not self._owner.running:
-            return  # A wrong sum has counted before.
-        self._add()
-        # Others compute the step before somebody new has complete weights.
-        able = {peer for peer in work.parts if self._has_weights(peer)}
-        if all(map(self._strangers.has, able)):
-            # They take part again with their next reports.
-            self._left_out = {peer: why for peer, why in self._left_out.items() if self._strangers.has(peer)}
-        paces = {peer: self._peers[peer].pace for peer in work.parts}
-        busy = () if self._before is None else set(filter(self._before.computes, able))
-        hand_out(work, paces, able, self._owner.effects.now, self._strangers.newcomers(work.parts), busy)
-        for peer in list(work.changed):
-            self._order(peer)
-        waits = self._publishing.busy or self._checks.busy or not work.complete
-        waits |= self._publishing.versions.step < work.step - 1
-        if self._adding is None or waits or (summands := self._adding.summands()) is None:
-            return
-        if (loss := self._steps.loss_so_far(work.step)) is not None:
-            self._publishing.ask(work.step, summands, loss=loss)
-
-    def _order(self, peer: PeerId) -> None:
-        """Tell a contributor what to do."""
-        owner, one, work, versions = self._owner, self._peers[peer], self._work, self._publishing.versions
-        way = self._way(peer, one.version)
-        if way is None:
-            if not self._publishing.busy:
-                self._publishing.ask(versions.step, complete=True)
+    def _send_work(self, peer: PeerId) -> None:
+        """Send a contributor its microbatches, and the weight objects that it must fetch first."""
+        session, contributor, assignment = self._session, self._contributors[peer], self._assignment
+        path = self._path(peer, contributor.version)
+        if path is None:
+            self._updates.request_full_weights()
             return  # It is told when they are published.
-        one.number, one.way, self._sent_at[peer] = self._exchange.orders.next_number(), way, owner.effects.now
-        self._exchange.passing.want(peer, way)
-        order = work.order(peer)
-        owner.effects.send(
-            peer,
-            m.Work(
-                session=owner.id,
-                epoch=owner.epoch,
-                number=one.number,
-                step=work.step,
-                version=self.version,
-                weights=way,
-                sum=order.sum,
-                compute=order.compute,
-                repeat=order.repeat,
-                deliver=order.deliver,
-                slices=work.slices,
-                valid_targets=owner.opens.valid_targets(work.step),
-                rows_token=owner.effects.token(f"rows/{owner.record.dataset}"),
-            ),
+        contributor.order_number, contributor.path = self._collectives.orders.next_number(), path
+        self._sent_at[peer] = session.effects.now
+        self._collectives.broadcast.want(peer, path)
+        order = assignment.order(peer)
+        work = m.Work(
+            session=session.id,
+            epoch=session.epoch,
+            number=contributor.order_number,
+            step=self.step,
+            version=self.version,
+            weights=path,
+            sum=order.sum,
+            compute=order.compute,
+            repeat=order.repeat,
+            deliver=order.deliver,
+            slices=assignment.shards,
+            valid_targets=session.batches.valid_targets(self.step),
+            rows_token=session.effects.token(f"rows/{session.record.dataset}"),
         )
-        work.ordered(peer, one.number)
+        session.effects.send(peer, work)
+        assignment.ordered(peer, contributor.order_number)
 
-    def _way(self, peer: PeerId, version: str) -> tuple[m.Weights, ...] | None:
-        """An updater makes the weights itself."""
-        return () if peer in self.updaters() else self._publishing.versions.way(version)
+    def _path(self, peer: PeerId, version: str) -> tuple[m.Weights, ...] | None:
+        """The weight objects that take a PNode from ``version`` to the newest one. An updater needs none."""
+        return () if peer in self.updaters() else self._updates.versions.path(version)
 
-    def heard(self, peer: PeerId, message: m.Contribution) -> None:
-        one, work, effects = self._peers[peer], self._work, self._owner.effects
-        if self._ended or peer in self._left_out or peer in self._owner.audits.wrong:
+    def handle(self, peer: PeerId, message: m.Contribution) -> None:
+        """Record a contributor's report of its computed microbatches and its sums."""
+        contributor, assignment, effects = self._contributors[peer], self._assignment, self._session.effects
+        if self._ended or peer in self._left_out or peer in self._session.audits.wrong:
             return
-        said = self._own(message.steps)
-        computed = () if said is None else said.computed
-        known = set(work.parts[peer].computed) if peer in work.parts else set()
-        if peer not in work.parts:
-            self.join(peer, message.steps)
-        elif said is not None and not work.heard(peer, said.number, said.sums, [each.microbatch for each in computed]):
+        report = self._own(message.steps)
+        computed = () if report is None else report.computed
+        known = set(assignment.workloads[peer].computed) if peer in assignment.workloads else set()
+        if peer not in assignment.workloads:
+            self._join(peer, message.steps)
+        elif report and not assignment.record(peer, report.number, report.sums, [c.microbatch for c in computed]):
             # It begins again with its next report.
             data = {"peer": peer, "reason": "it has added microbatches that were not given to it"}
-            effects.emit("contribution_wrong", self._owner.id, data)
+            effects.emit("contribution_wrong", self._session.id, data)
             self.lost(peer)
             self.doubt(peer)
             return
         for each in computed:
             if each.microbatch not in known:
-                one.pace.measured(each.seconds, effects.now)
+                contributor.throughput.measured(each.seconds, effects.now)
             if len(each.losses) == len(self._costs) and not self._computed(peer, each):
                 return
         # It has followed the newest order and got other weights, or needs a new token.
-        lacking = message.number == one.number and message.version != self._publishing.versions.name
+        lacking = message.number == contributor.order_number and message.version != self._updates.versions.name
         old = effects.now - self._sent_at.get(peer, effects.now) > effects.limits.token_ttl_s / 2
-        if (lacking and self._way(peer, message.version) != one.way) or old:
-            work.changed[peer] = None
+        if (lacking and self._path(peer, message.version) != contributor.path) or old:
+            assignment.changed[peer] = None
 
     def _computed(self, peer: PeerId, each: m.Computed) -> bool:
-        """Take the losses of a microbatch. False = it is not finite, so the contributor is not used in this step any more."""
-        step, losses = self._work.step, dict(zip(self._costs, each.losses, strict=True))
-        stranger = self._strangers.has(peer)
+        """Record the losses of a microbatch. Returns ``False`` if it is not finite, which drops the contributor from this step."""
+        losses, untrusted = dict(zip(self._costs, each.losses, strict=True)), self._trust.is_untrusted(peer)
         if each.finite and all(map(math.isfinite, each.losses)):
-            if not stranger:  # Those of a stranger count as it has signed them.
+            if not untrusted:  # The losses of an untrusted PNode count as it has signed them.
                 self._count(each.microbatch, each.losses, each.squares)
             return True
-        if not stranger and (each.microbatch in self._not_finite or self._trusted() == [peer]):
+        if not untrusted and (each.microbatch in self._not_finite or self._trusted() == [peer]):
             vnode = next((vnode for vnode, loss in losses.items() if not math.isfinite(loss)), self._costs[0])
-            if not self._strangers.not_finite(step):
+            if not self._trust.not_finite(self.step):
                 reason = "its loss or gradients are not finite (NaN or infinity)"
-                self._owner.failures.task_failed(vnode, step, reason)
+                self._context.failures.task_failed(vnode, self.step, reason)
         else:  # Its machine may be broken. Another one computes the same.
-            self._not_finite |= set() if stranger else {each.microbatch}
+            self._not_finite |= set() if untrusted else {each.microbatch}
             self._left_out[peer] = f"microbatch {each.microbatch} was not finite there"
             self._alarmed[peer] = None
             self.lost(peer)
@@ -339,80 +380,76 @@ class SharedStep:
 
     def _count(self, microbatch: int, losses: Sequence[float], squares: Sequence[float]) -> None:
         for vnode, loss in zip(self._costs, losses, strict=True):
-            self._steps.loss(vnode, self._work.step, microbatch, loss)
-        self._steps.squares(self._work.step, microbatch, zip(self._measures, squares, strict=False))
+            self._steps.loss(vnode, self.step, microbatch, loss)
+        self._steps.squares(self.step, microbatch, zip(self._measures, squares, strict=False))
 
-    def _trusted(self) -> list[PeerId]:
-        return [peer for peer in self._opened() if not self._strangers.has(peer)]
+    # --- gradient reduction ---------------------------------------------------------------------------------
 
-    # --- sums -----------------------------------------------------------------------------------------------
-
-    def _add(self) -> None:
-        """Bring the sums to the updaters. It may turn out that some are lost."""
+    def _reduce(self) -> None:
+        """Feed complete gradient sums into the tree reduction, and order its next transfers. It may turn out that sums are lost."""
         self._take_sums()
-        if self._adding is not None:
-            self._adding.advance()
+        if self._reduction is not None:
+            self._reduction.advance()
 
     def _take_sums(self) -> None:
-        work = self._work
-        while work.written:
-            if self._adding is None:
-                senders = sum(bool(part.shares) for part in work.parts.values())
-                orders, limits = self._exchange.orders, self._owner.effects.limits
-                self._adding = Adding(self, orders, limits, number=work.step, slices=work.slices, senders=senders)
-            self._take(work.written.pop(0), self._adding)
-        if self._adding is not None and work.complete:
-            self._adding.complete()
+        assignment = self._assignment
+        while assignment.written:
+            if self._reduction is None:
+                senders = sum(bool(workload.sums) for workload in assignment.workloads.values())
+                orders, limits, shards = self._collectives.orders, self._session.effects.limits, assignment.shards
+                self._reduction = TreeReduction(self, orders, limits, number=self.step, shards=shards, senders=senders)
+            self._take(assignment.written.pop(0), self._reduction)
+        if self._reduction is not None and assignment.complete:
+            self._reduction.complete()
 
-    def _take(self, written: WrittenSum, adding: Adding) -> None:
-        peer, work = written.peer, self._work
-        if not written.audit and not self._strangers.has(peer):
-            adding.take(peer, written.microbatches, written.slices)
+    def _take(self, written: WrittenSum, reduction: TreeReduction) -> None:
+        peer = written.peer
+        if not written.audit and not self._trust.is_untrusted(peer):
+            reduction.take(peer, written.microbatches, written.shards)
             return
         try:
-            found = self._checks.read(written)
+            signed = self._audit.read(written)
         except ProtocolError as error:
-            self._owner.effects.emit("contribution_wrong", self._owner.id, {"peer": peer, "reason": str(error)})
-            work.lost(peer)
+            self._session.effects.emit("contribution_wrong", self._session.id, {"peer": peer, "reason": str(error)})
+            self._assignment.lost(peer)
             if not written.audit:
-                work.void(written.microbatches)
+                self._assignment.void(written.microbatches)
             self.refuse(peer, str(error))
             return
         if written.audit:
-            self._checks.computed(found)
+            self._audit.computed(signed)
             return
-        self._checks.take(found)
-        adding.take(peer, written.microbatches, written.slices, found.receipt.digests)
-        numbers = microbatches(written.microbatches, work.count) or ()
-        for each in zip(numbers, found.receipt.losses, found.receipt.squares, strict=True):
+        self._audit.take(signed)
+        reduction.take(peer, written.microbatches, written.shards, signed.receipt.digests)
+        numbers = microbatches(written.microbatches, self._assignment.count) or ()
+        for each in zip(numbers, signed.receipt.losses, signed.receipt.squares, strict=True):
             self._count(*each)
 
-    # --- for adders and audits ------------------------------------------------------------------------------
+    # --- the protocols ``AuditedStep`` and ``ReducedStep`` --------------------------------------------------
 
     def rates(self) -> dict[PeerId, float]:
-        paces = {peer: self._peers[peer].pace for peer in self._work.parts if self._has_weights(peer)}
-        usual_s = max((pace.seconds for pace in paces.values()), default=0.0) or 1.0
-        return {peer: pace.rate(usual_s) for peer, pace in paces.items()}
+        speeds = {p: self._contributors[p].throughput for p in self._assignment.workloads if self._has_weights(p)}
+        usual_s = max((speed.seconds for speed in speeds.values()), default=0.0) or 1.0
+        return {peer: speed.rate(usual_s) for peer, speed in speeds.items()}
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
-        versions = self._publishing.versions
+        versions = self._updates.versions
         for weights, peers in versions.objects.items():
             if weights.complete and weights.version == versions.name:
                 return next(peer for peer in self.updaters() if peer in peers), weights
-        if not self._publishing.busy:
-            self._publishing.ask(versions.step, complete=True)
+        self._updates.request_full_weights()
         return None
 
     def updaters(self) -> Sequence[PeerId]:
-        return self._exchange.updaters()
+        return self._session.state.updaters
 
-    def adders(self) -> Sequence[PeerId]:
-        """Nobody checks totals, so strangers add nothing. Nothing large goes through relays, as long as there is another way."""
+    def reducers(self) -> Sequence[PeerId]:
+        # Nobody checks totals, so untrusted PNodes do not reduce. Large objects avoid relays as long as there is another way.
         able = self._trusted()
-        return [peer for peer in able if self._exchange.reachable(peer)] or able
+        return [peer for peer in able if self._collectives.reachable(peer)] or able
 
     def void(self, microbatches: Ranges) -> None:
-        self._checks.void(microbatches)
+        self._audit.void(microbatches)
 
     def later(self, then: Callable[[], None]) -> None:
-        self._exchange.later(then)
+        self._collectives.later(then)

@@ -10,7 +10,7 @@ from dcnr.ids import Epoch, PeerId, SessionId, Sha256
 from dcnr.machine import Instant
 from dcnr.protocol import messages as m
 
-Ended = Callable[[m.Outcome], None]
+OnEnded = Callable[[m.Outcome], None]
 LATE = "it was not done in time"
 """The failure of an order that the owner has given up."""
 FAILURE_CHARACTERS = 300
@@ -18,7 +18,7 @@ FAILURE_CHARACTERS = 300
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Patience:
+class OrderTimeouts:
     """Seconds after which an order is given up."""
 
     send_s: float
@@ -27,7 +27,7 @@ class Patience:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
+class OrderId:
     """One that was given."""
 
     peer: PeerId
@@ -35,30 +35,30 @@ class Order:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Open:
+class _OpenOrders:
     """Of one PNode, by number."""
 
     send: dict[int, m.Transfer] = field(default_factory=dict)
     get: dict[int, m.Transfer] = field(default_factory=dict)
     add: dict[int, m.Addition] = field(default_factory=dict)
-    ended: dict[int, Ended] = field(default_factory=dict)
+    ended: dict[int, OnEnded] = field(default_factory=dict)
     until: dict[int, Instant] = field(default_factory=dict)
     unused: list[Sha256] = field(default_factory=list)
 
-    def pop(self, number: int) -> Ended | None:
+    def pop(self, number: int) -> OnEnded | None:
         for orders in (self.send, self.get, self.add, self.until):
             orders.pop(number, None)
         return self.ended.pop(number, None)
 
 
-class Orders:
+class TransferOrders:
     """See the module's docstring. ``neighbour`` gives the addresses of a PNode. Nothing is sent before :meth:`messages`."""
 
     def __init__(
-        self, neighbour: Callable[[PeerId], m.Neighbour], now: Callable[[], Instant], patience: Patience
+        self, neighbour: Callable[[PeerId], m.Neighbour], now: Callable[[], Instant], patience: OrderTimeouts
     ) -> None:
         self._neighbour, self._now, self._patience = neighbour, now, patience
-        self._open: dict[PeerId, _Open] = {}
+        self._open: dict[PeerId, _OpenOrders] = {}
         self._changed: dict[PeerId, None] = {}
         self._number = 0
         self._deleted: dict[PeerId, dict[Sha256, Instant]] = {}
@@ -69,38 +69,40 @@ class Orders:
         self._number += 1
         return self._number
 
-    def send(self, peer: PeerId, step: int, what: m.Slice, to: PeerId, ended: Ended) -> Order:
+    def send(self, peer: PeerId, step: int, what: m.Slice, to: PeerId, ended: OnEnded) -> OrderId:
         self._deleted.get(to, {}).pop(what.sha256, None)
-        found, order = self._new(peer, ended, self._patience.send_s)
-        found.send[order.number] = m.Transfer(number=order.number, step=step, object=what, peer=self._neighbour(to))
+        orders_of, order = self._new(peer, ended, self._patience.send_s)
+        orders_of.send[order.number] = m.Transfer(number=order.number, step=step, object=what, peer=self._neighbour(to))
         return order
 
-    def store(self, peer: PeerId, step: int, what: m.Slice, token: str, ended: Ended) -> None:
+    def store(self, peer: PeerId, step: int, what: m.Slice, token: str, ended: OnEnded) -> None:
         """Let a PNode send an object to the store."""
         order = self.send(peer, step, what, peer, ended)
-        found = self._open[peer].send
-        found[order.number] = replace(found[order.number], token=token)
+        orders_of = self._open[peer].send
+        orders_of[order.number] = replace(orders_of[order.number], token=token)
 
-    def get(self, peer: PeerId, step: int, what: m.Slice, source: PeerId, ended: Ended) -> Order:
-        found, order = self._new(peer, ended, self._patience.get_s)
-        found.get[order.number] = m.Transfer(number=order.number, step=step, object=what, peer=self._neighbour(source))
+    def get(self, peer: PeerId, step: int, what: m.Slice, source: PeerId, ended: OnEnded) -> OrderId:
+        orders_of, order = self._new(peer, ended, self._patience.get_s)
+        orders_of.get[order.number] = m.Transfer(
+            number=order.number, step=step, object=what, peer=self._neighbour(source)
+        )
         return order
 
-    def add(self, peer: PeerId, step: int, slices: int, summands: tuple[m.Summand, ...], ended: Ended) -> Order:
-        found, order = self._new(peer, ended, self._patience.add_s)
-        found.add[order.number] = m.Addition(number=order.number, step=step, slices=slices, summands=summands)
+    def add(self, peer: PeerId, step: int, slices: int, summands: tuple[m.Summand, ...], ended: OnEnded) -> OrderId:
+        orders_of, order = self._new(peer, ended, self._patience.add_s)
+        orders_of.add[order.number] = m.Addition(number=order.number, step=step, slices=slices, summands=summands)
         return order
 
-    def _new(self, peer: PeerId, ended: Ended, patience_s: float) -> tuple[_Open, Order]:
-        found, order = self._of(peer), Order(peer=peer, number=self.next_number())
-        found.ended[order.number], found.until[order.number] = ended, Instant(self._now() + patience_s)
-        return found, order
+    def _new(self, peer: PeerId, ended: OnEnded, patience_s: float) -> tuple[_OpenOrders, OrderId]:
+        orders_of, order = self._of(peer), OrderId(peer=peer, number=self.next_number())
+        orders_of.ended[order.number], orders_of.until[order.number] = ended, Instant(self._now() + patience_s)
+        return orders_of, order
 
-    def _of(self, peer: PeerId) -> _Open:
+    def _of(self, peer: PeerId) -> _OpenOrders:
         self._changed[peer] = None
-        return self._open.setdefault(peer, _Open())
+        return self._open.setdefault(peer, _OpenOrders())
 
-    def cancel(self, order: Order) -> None:
+    def cancel(self, order: OrderId) -> None:
         """Nobody hears of its end. It may have ended already."""
         if order.peer in self._open and self._open[order.peer].pop(order.number) is not None:
             self._changed[order.peer] = None
@@ -116,7 +118,7 @@ class Orders:
         if peer in self._open:
             self._changed[peer] = None
 
-    def heard(self, peer: PeerId, message: m.Exchanged) -> None:
+    def handle(self, peer: PeerId, message: m.Exchanged) -> None:
         for outcome in message.outcomes:
             if peer in self._open and (ended := self._open[peer].pop(outcome.number)) is not None:
                 ended(replace(outcome, failure=outcome.failure[:FAILURE_CHARACTERS]))
@@ -140,23 +142,23 @@ class Orders:
         """For the PNodes whose orders have changed. Those that are ``away`` get theirs after :meth:`repeat`."""
         changed, self._changed = self._changed, {}
         for peer in filterfalse(away, changed):
-            found = self._open[peer]
+            orders_of = self._open[peer]
             yield (
                 peer,
                 m.Exchange(
                     session=session,
                     epoch=epoch,
                     number=self.next_number(),
-                    send=tuple(found.send.values()),
-                    get=tuple(found.get.values()),
-                    add=tuple(found.add.values()),
-                    unused=tuple(found.unused),
+                    send=tuple(orders_of.send.values()),
+                    get=tuple(orders_of.get.values()),
+                    add=tuple(orders_of.add.values()),
+                    unused=tuple(orders_of.unused),
                 ),
             )
-            if found.unused:
+            if orders_of.unused:
                 now = self._now()
                 recent = {sha256: until for sha256, until in self._deleted.get(peer, {}).items() if until > now}
-                self._deleted[peer] = recent | dict.fromkeys(found.unused, Instant(now + self._patience.add_s))
-            found.unused = []
-            if not found.ended:
+                self._deleted[peer] = recent | dict.fromkeys(orders_of.unused, Instant(now + self._patience.add_s))
+            orders_of.unused = []
+            if not orders_of.ended:
                 del self._open[peer]

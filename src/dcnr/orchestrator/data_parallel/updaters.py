@@ -6,24 +6,30 @@ Both get all sums and publish the same weights, so either can go on alone. If on
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from dcnr.ids import PeerId
+from dcnr.orchestrator.session.placing import Placing
+from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.takeover import Adoption, HostProgress, untouched
 from dcnr.protocol import messages as m
-from dcnr.session.log import Kind
-
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
+from dcnr.session.log import PLACING, Kind
 
 
-class Updaters:
+class UpdaterFailover:
     """See the module's docstring. Nothing happens here in a pipeline, or with one updater."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
+    def __init__(
+        self,
+        session: Session,
+        placing: Placing,
+        lagging: Callable[[], PeerId | None],
+        replaced: Callable[[PeerId], None],
+    ) -> None:
+        self._session, self._placing, self._lagging, self._replaced = session, placing, lagging, replaced
         self._replacing: PeerId | None = None
         """The one whose loss is being logged."""
-        self._since = (owner.effects.now, 0)
+        self._since = (session.effects.now, 0)
         """Since when a step is known to be the newest one that is done."""
         self._awaited: tuple[PeerId, int] | None = None
         """The one for which the other one waits, and after which step."""
@@ -31,79 +37,88 @@ class Updaters:
     def begin(self) -> None:
         """A placement is in the log."""
         self._replacing = self._awaited = None
-        self._since = (self._owner.effects.now, self._owner.state.base.step)
+        self._since = (self._session.effects.now, self._session.state.base.step)
 
     def other(self, peer: PeerId) -> PeerId | None:
         """The second updater beside ``peer``; ``None`` = ``peer`` is not one of two."""
-        both = self._owner.everybody() if self._owner.state.two_updaters else {}
-        return next(other for other in both if other != peer) if peer in both else None
-
-    def report(self, peer: PeerId, message: m.Message) -> bool:
-        """Go on without an updater that has failed; ``False`` = the report is about something else, or the other one is not there. If
-        the reason is in the session, the other one fails too."""
-        return isinstance(message, m.TaskFailed) and self._give_up(peer, message.reason)
+        both = self._session.state.updaters
+        return next((other for other in both if other != peer), None) if peer in both else None
 
     # --- losses ---------------------------------------------------------------------------------------------
 
     def lost(self, peer: PeerId, reason: str) -> bool:
         """Go on with the other updater alone; ``False`` = that is not possible."""
-        owner, other = self._owner, self.other(peer)
-        if other is None or not owner.running:
+        session, other = self._session, self.other(peer)
+        if other is None or not session.running:
             return False
         if self._replacing is not None:
             return self._replacing == peer
-        if owner.effects.nodes.is_lost(other, owner.everybody()[other]):
+        if session.effects.nodes.is_lost(other, session.participants()[other]):
             return False
-        if other in owner.hosting.unloaded and owner.hosting.loads_from(peer):
+        if other in session.hosting.unloaded and session.hosting.loads_from(peer):
             return False
         self._replacing = peer
-        owner.effects.flows.start(self._replace(peer, reason))
+        session.effects.flows.start(self._replace(peer, reason))
         return True
 
-    def _give_up(self, peer: PeerId, reason: str) -> bool:
+    def give_up(self, peer: PeerId, reason: str) -> bool:
         """The same for one that is still connected. If that happens often, other PNodes are preferred to it."""
         new = self._replacing is None
         if not self.lost(peer, reason):
             return False
         if new:
-            self._owner.effects.nodes.lost(peer)
+            self._session.effects.nodes.lost(peer)
         return True
 
-    async def log(self, peer: PeerId, reason: str) -> None:
+    async def _log(self, peer: PeerId, reason: str) -> None:
         """Append ``Replace``, and tell the clients."""
-        owner, other = self._owner, self.other(peer)
-        await owner.log.written(Kind.REPLACE, lambda index: {"lost": peer})
-        owner.effects.emit("updater_lost", owner.id, {"lost": peer, "by": other, "reason": reason})
+        session, other = self._session, self.other(peer)
+        await session.log.written(Kind.REPLACE, lambda index: {"lost": peer})
+        session.effects.emit("updater_lost", session.id, {"lost": peer, "by": other, "reason": reason})
 
     async def _replace(self, peer: PeerId, reason: str) -> None:
-        owner, instance, stores = self._owner, self._owner.state.instance, peer in self._owner.hosts()
-        await self.log(peer, reason)
-        if owner.state.instance != instance or not owner.running:
+        session, instance, stores = self._session, self._session.state.instance, peer in self._session.hosts()
+        await self._log(peer, reason)
+        if session.state.instance != instance or not session.running:
             return
         self._replacing = None
-        owner.effects.nodes.reserve(owner.id, owner.placing.needs(), updates=True)
-        owner.hosting.unloaded.discard(peer)
-        if owner.effects.nodes.usable(peer) is not None:
-            owner.hosting.withdraw(peer)
-        owner.peer_snapshots.node_lost(peer)
+        self._placing.reserve()
+        session.hosting.unloaded.discard(peer)
+        if session.effects.nodes.usable(peer) is not None:
+            session.hosting.withdraw(peer)
+        session.peer_snapshots.node_lost(peer)
         if stores:  # The other one has not copied its states.
-            owner.checkpoints.host_lost(peer)
-        owner.contributors.replaced(peer)
+            session.checkpoints.host_lost(peer)
+        self._replaced(peer)
+
+    async def adopt(self, adoption: Adoption) -> bool:
+        """Drop the one of two updaters that no longer has the session after a takeover. Returns whether an updater is left."""
+        session, state, answers = self._session, self._session.state, adoption.answers
+        if not state.two_updaters:
+            return True
+        missing = [p for p in state.updaters if p not in answers or answers[p].instance != state.instance]
+        if len(answers) == 2 and state.since in PLACING and untouched(adoption, state.instance, state.base.step):
+            return True  # Tickets can still be sent.
+        if len(missing) == 1:
+            await session.effects.flows.run(self._log(missing[0], "it was gone when the orchestrator took over"))
+            answers.pop(missing[0], None)
+            adoption.reports = [(peer, message) for peer, message in adoption.reports if peer != missing[0]]
+        return len(missing) < 2 and bool(answers)
 
     # --- updaters that are still there ----------------------------------------------------------------------
 
-    def look(self, peer: PeerId) -> None:
+    def heartbeat(self, peer: PeerId) -> None:
         """Called with the heartbeats of a PNode. An updater that leaves is let go, and one that is behind is watched."""
-        owner, steps = self._owner, self._owner.steps
-        if steps is None or not owner.running or self._replacing is not None or self.other(peer) is None:
+        session, steps = self._session, self._session.steps
+        if steps is None or not session.running or self._replacing is not None or self.other(peer) is None:
             return
-        node = owner.effects.nodes[peer]
+        node = session.effects.nodes[peer]
         if node.leaving or node.quarantine:
             self.lost(peer, "it is in quarantine" if node.quarantine else "it leaves")
             return
         if self._since[1] != steps.done_step:
-            self._since = (owner.effects.now, steps.done_step)
-        behind = owner.contributors.behind()
+            self._since = (session.effects.now, steps.done_step)
+        behind = self._lagging()
         awaited = None if behind is None else (behind, steps.done_step)
         if awaited != self._awaited:
             self._awaited = awaited
@@ -112,11 +127,11 @@ class Updaters:
 
     def _wait_for(self, awaited: tuple[PeerId, int]) -> None:
         """It may need twice as long as the other one has, and the time to get what it lacks: states, or a sum."""
-        owner, effects, limits = self._owner, self._owner.effects, self._owner.effects.limits
+        session, effects, limits = self._session, self._session.effects, self._session.effects.limits
         peer, step = awaited
-        size_bytes = sum(info.parameter_bytes for info in owner.network.vnodes.values())
-        if step == owner.state.base.step:
-            size_bytes = owner.peer_snapshots.size_bytes
+        size_bytes = sum(info.parameter_bytes for info in session.network.vnodes.values())
+        if step == session.state.base.step:
+            size_bytes = session.peer_snapshots.size_bytes
         patience_s = limits.updater_patience_s + 2 * (effects.now - self._since[0])
         patience_s += size_bytes / limits.updater_least_bytes_per_s
 
@@ -124,7 +139,18 @@ class Updaters:
             if self._awaited is not awaited:
                 return
             self._awaited = None
-            if owner.steps is not None and (owner.contributors.behind(), owner.steps.done_step) == awaited:
-                self._give_up(peer, f"the session has waited {patience_s:.0f} s for it")
+            if session.steps is not None and (self._lagging(), session.steps.done_step) == awaited:
+                self.give_up(peer, f"the session has waited {patience_s:.0f} s for it")
 
         effects.after(patience_s, over)
+
+
+def updater_progress(adoption: Adoption, committed_step: int) -> HostProgress | None:
+    """Combine the takeover answers of the updaters. ``None`` = a loss is missing or not finite. Contributors are asked later."""
+    done = min(version for a in adoption.answers.values() for _, version in a.versions)
+    published = {message.step: message for _, message in adoption.reports if isinstance(message, m.Published)}
+    known = {step: published[step] for step in range(committed_step + 1, done + 1) if step in published}
+    if done < committed_step or len(known) < done - committed_step or any(each.not_finite for each in known.values()):
+        return None
+    losses, scales = {s: each.loss for s, each in known.items()}, {s: each.grad_scale for s, each in known.items()}
+    return HostProgress(done_step=done, last_opened=None, losses=losses, scales=scales)

@@ -8,17 +8,17 @@ from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 
 
-class Versions:
+class WeightVersions:
     """See the module's docstring. ``kept``: for how many steps the changes are kept."""
 
     def __init__(self, kept: int) -> None:
         self._kept = kept
-        self._said: dict[PeerId, m.Published] = {}
+        self._pending: dict[PeerId, m.Published] = {}
         """What each updater has published of the step after the newest one."""
         self.objects: dict[m.Weights, set[PeerId]] = {}
         """The newest complete weights and the changes that are kept, with the updaters that have them. Two updaters have different objects for
         the same weights if their libraries code them differently."""
-        self._ways: dict[str, tuple[m.Weights, ...] | None] = {}
+        self._paths: dict[str, tuple[m.Weights, ...] | None] = {}
         self.step = -1
         """The newest version is that after this step; -1 = none is known."""
         self.name = ""
@@ -28,40 +28,42 @@ class Versions:
         """The version with which a step is computed: the next one or, with a delay, the one after it."""
         return self._earlier if step == self.step + 1 else self.name
 
-    def heard(self, peer: PeerId, message: m.Published, updaters: Collection[PeerId]) -> m.Published | None:
+    def record(self, peer: PeerId, message: m.Published, updaters: Collection[PeerId]) -> m.Published | None:
         """An updater has published something. Returns the message that all have sent for a new step, once. They are not equal if
         :meth:`differ` says so."""
         if message.step == self.step and message.version == self.name:
             self._add(peer, message)
         if message.step <= self.step:
             return None
-        if peer not in self._said or self._said[peer].step <= message.step:
-            self._said[peer] = message
+        if peer not in self._pending or self._pending[peer].step <= message.step:
+            self._pending[peer] = message
         return self.agreed(updaters)
 
     def agreed(self, updaters: Collection[PeerId]) -> m.Published | None:
         """The same, when ``updaters`` has changed."""
         self.objects = {weights: peers for weights, peers in self.objects.items() if not peers.isdisjoint(updaters)}
-        self._ways = {}
-        said = {peer: self._said[peer] for peer in updaters if peer in self._said}
-        if not said or self.behind(updaters) is not None or self.differ(updaters):
+        self._paths = {}
+        pending = {peer: self._pending[peer] for peer in updaters if peer in self._pending}
+        if not pending or self.behind(updaters) is not None or self.differ(updaters):
             return None
-        newest = next(iter(said.values()))
+        newest = next(iter(pending.values()))
         if newest.version:
-            self.step, self.name, self._said = newest.step, newest.version, {}
+            self.step, self.name, self._pending = newest.step, newest.version, {}
             self._earlier = newest.earlier
-            for peer, message in said.items():
+            for peer, message in pending.items():
                 self._add(peer, message)
         return newest
 
     def differ(self, updaters: Collection[PeerId]) -> bool:
         """Whether updaters have different results of a step, so that one of them is wrong."""
-        said = {(self._said[peer].step, self._said[peer].version) for peer in updaters if peer in self._said}
-        return len(said) > len({step for step, _ in said})
+        pending = {
+            (self._pending[peer].step, self._pending[peer].version) for peer in updaters if peer in self._pending
+        }
+        return len(pending) > len({step for step, _ in pending})
 
     def behind(self, updaters: Collection[PeerId]) -> PeerId | None:
         """An updater that has not published what another one has."""
-        steps = {peer: self._said[peer].step if peer in self._said else self.step for peer in updaters}
+        steps = {peer: self._pending[peer].step if peer in self._pending else self.step for peer in updaters}
         return next((peer for peer, step in steps.items() if step < max(steps.values())), None)
 
     def _add(self, peer: PeerId, message: m.Published) -> None:
@@ -73,22 +75,22 @@ class Versions:
             for weights, peers in self.objects.items()
             if weights.step > self.step - self._kept and (weights.step == complete or not weights.complete)
         }
-        self._ways = {}
+        self._paths = {}
 
-    def way(self, version: str) -> tuple[m.Weights, ...] | None:
+    def path(self, version: str) -> tuple[m.Weights, ...] | None:
         """The objects that lead from a version to the newest one. ``None`` = there is no way without new complete weights."""
-        if version not in self._ways:
+        if version not in self._paths:
             found = self._changes(version)
             for weights in self.objects:
                 if found is None and weights.complete and (rest := self._changes(weights.version)) is not None:
                     found = (weights, *rest)
-            self._ways[version] = found
-        return self._ways[version]
+            self._paths[version] = found
+        return self._paths[version]
 
     def is_near(self, version: str) -> bool:
         """Whether only changes lead from a version to the newest one."""
-        way = self.way(version)
-        return way is not None and not any(each.complete for each in way)
+        path = self.path(version)
+        return path is not None and not any(each.complete for each in path)
 
     def _changes(self, version: str) -> tuple[m.Weights, ...] | None:
         """Those since a version, if all are there."""

@@ -114,7 +114,7 @@ class Serving:
             base=base,
             rows=owner.recipe.rows,
             examples=examples,
-            targets=owner.opens.targets.of(owner.network, "validation", range(examples)),
+            targets=owner.batches.targets.of(owner.network, "validation", range(examples)),
             top_k=metrics.top_k(owner.network, top_k or owner.recipe.eval_top_k),
             then=then,
         ).start(operator)

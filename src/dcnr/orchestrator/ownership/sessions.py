@@ -294,7 +294,7 @@ class Sessions:
         before = _owner_of(owner)
         owner.become(Phase.ACQUIRING)
         try:
-            owner.opens.targets = await load_targets(self._effects, owner.network, owner.record)
+            owner.batches.targets = await load_targets(self._effects, owner.network, owner.record)
         except InvalidData as error:
             self._effects.emit("session_unreadable", owner.id, {"reason": str(error)})
             owner.follow(owner.state)
@@ -319,7 +319,7 @@ class Sessions:
     def place_if_waiting(self) -> None:
         """Let all waiting sessions try again."""
         for owner in self.oldest_first():
-            owner.place_if_waiting()
+            owner.placing.place_if_waiting()
 
     def find(self, name: str) -> Owner:
         """Finds a session by id, name or unique id prefix. Raises :class:`UnknownName`, or :class:`UsageError` for an ambiguous name."""

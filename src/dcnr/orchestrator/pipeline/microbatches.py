@@ -3,36 +3,25 @@
 from __future__ import annotations
 
 from dcnr.ids import PeerId, SessionId, VNodeId
-from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.steps.targets import Targets
+from dcnr.orchestrator.steps.batches import Batches
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
-from dcnr.session.record import Record
-from dcnr.session.rows import microbatch_rows
 
 Key = tuple[int, int]
 """(step, microbatch)."""
 
 
-class Opens:
+class OpenMicrobatches:
     """The messages to the hosts of sources and costs, which are repeated on a new link, unless the host has accepted them.
 
     Only hosts of older versions say that they have accepted one.
     """
 
-    def __init__(self, *, effects: Effects, id: SessionId, network: Network, record: Record, targets: Targets) -> None:
-        self.targets = targets
-        self.rows_per_step = None if predicts_tokens(network) else record.recipe.batch_size
-        """``None`` if the speed of the session is counted in tokens instead."""
-        self._effects = effects
-        self._id = id
-        self._network = network
-        self._record = record
-        self._columns = _needed_columns(network)
-        self._valid_targets: tuple[m.CostTargets, ...] = ()
-        """Those of every step, if they do not depend on its rows."""
+    def __init__(self, effects: Effects, id: SessionId, batches: Batches) -> None:
+        self._effects, self._id, self._batches = effects, id, batches
+        self._columns = _needed_columns(batches.network)
         self._opened: dict[Key, dict[PeerId, m.OpenMicrobatch]] = {}
         self._waiting: dict[Key, set[PeerId]] = {}
 
@@ -48,7 +37,7 @@ class Opens:
         self, state: SessionState, step: int, microbatch: int, *, done_step: int = 0
     ) -> dict[PeerId, m.OpenMicrobatch]:
         """What opens a microbatch at each host that needs its rows."""
-        record = self._record
+        record = self._batches.record
         token = self._effects.token(f"rows/{record.dataset}")
         by_peer: dict[PeerId, dict[str, None]] = {}
         for vnode, columns in self._columns.items():
@@ -56,7 +45,7 @@ class Opens:
         for host, twin in state.twins.items():
             if host in by_peer:
                 by_peer[twin.peer] = by_peer[host]
-        rows, valid = self._rows(step, microbatch, record.recipe.rows), self.valid_targets(step)
+        rows, valid = self._batches.rows(step, microbatch, record.recipe.rows), self._batches.valid_targets(step)
         return {
             peer: m.OpenMicrobatch(
                 session=self._id,
@@ -80,26 +69,6 @@ class Opens:
             )
             for peer, columns in by_peer.items()
         }
-
-    def valid_targets(self, step: int) -> tuple[m.CostTargets, ...]:
-        """For each cost: the valid targets of the complete step."""
-        batch_size = self._record.recipe.batch_size
-        if self._record.valid_targets_per_row < 0:
-            return self.targets.of(self._network, "train", self._rows(step, 0, batch_size))
-        if not self._valid_targets:  # All rows have the same number.
-            self._valid_targets = self.targets.of(self._network, "train", range(batch_size))
-        return self._valid_targets
-
-    def _rows(self, step: int, microbatch: int, rows: int) -> tuple[int, ...]:
-        recipe = self._record.recipe
-        return microbatch_rows(
-            step=step,
-            microbatch=microbatch,
-            batch_size=recipe.batch_size,
-            rows=rows,
-            total=self._record.rows_train,
-            seed=recipe.seed,
-        )
 
     def answered(self, peer: PeerId, answer: m.TaskAnswer) -> None:
         waiting = self._waiting.get((answer.step, answer.microbatch))

@@ -103,10 +103,13 @@ class Problem:
         """Memory that a contributor with one thread needs for these VNodes."""
         return contributor_bytes(self.network, vnodes, rows=self.rows, threads=1, delay=self.delay)
 
-    def has_room(self, needs: Mapping[PeerId, int], *, groups: bool = False) -> bool:
-        """Whether the candidates have the memory that a placement ``needs``. With ``groups``, that of their group machines counts."""
-        room = {c.peer: c.group_bytes if groups else c.memory_bytes for c in self.candidates}
-        return all(size <= room.get(peer, 0) for peer, size in needs.items())
+    def has_room(self, placement: Placement, needs: Mapping[PeerId, int]) -> bool:
+        """Whether the candidates have the memory that a placement ``needs``. An updater can use that of its whole group."""
+        if placement.data_parallel:
+            room = {c.peer: c.group_bytes for c in self.candidates}
+            return all(size <= room.get(peer, 0) for peer, size in needs.items())
+        room = {c.peer: c.memory_bytes for c in self.candidates}  # A host and its twin are one candidate.
+        return all(needs[peer] <= room.get(peer, 0) for peer in placement.spots.values())
 
 
 def own_optimizers(network: Network) -> frozenset[str]:

@@ -437,7 +437,7 @@ class Clients:
             raise Refused(str(error)) from error
         if owner.log.closed:
             raise NoAnswer  # Another orchestrator has continued the session meanwhile.
-        owner.opens.targets = targets
+        owner.batches.targets = targets
         await owner.control.resume(extension)
 
     async def _collect(self, message: m.CollectGarbage, owner: Owner) -> m.Garbage:

@@ -57,8 +57,10 @@ class Followers:
         session has ended, send its end at once."""
         for result in evaluations:
             self._effects.respond(request, self._record_of(owner, events.Evaluated.kind, dict(result)), last=False)
-        if after_step == 0 and owner.placed is not None:
-            self._effects.respond(request, self._record_of(owner, owner.placed.kind, owner.placed.data()), last=False)
+        if after_step == 0 and owner.placing.placed is not None:
+            self._effects.respond(
+                request, self._record_of(owner, owner.placing.placed.kind, owner.placing.placed.data()), last=False
+            )
         follower = Follower(session=owner.id, seen=after_step)
         self._catch_up(request, follower, owner)
         if owner.phase is Phase.WAITING:

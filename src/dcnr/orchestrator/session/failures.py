@@ -4,69 +4,59 @@ at a step, the session continues without it if others have room. It also continu
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.session.phase import Phase
+from dcnr.orchestrator.session.placing import Placing
+from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Kind
 
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
-
 
 class Failures:
-    """See the module's docstring."""
+    """Decides whether a failed task or a non-finite step leads to a rollback, a suspension or the failure of the session."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
-        self._new: list[tuple[int, str]] = []
-        """Failures, as (step, VNode), that no placement in the log names yet."""
+    def __init__(self, session: Session, placing: Placing) -> None:
+        self._session, self._placing = session, placing
         self._hosts: dict[int, PeerId] = {}
         """By step: the PNode that has failed."""
         self._refused: dict[PeerId, int] = {}
         """PNodes of which a state was refused, with the step of the newest commit at that time."""
         self._confirming: StepMachine | None = None
         """That of the placement in which others compute a step again, because it has numbers that are not finite."""
-
         self._deciding: StepMachine | None = None
         """That of the placement in which a PNode has failed twice, until it is known whether others have room for the session."""
 
-    def known(self) -> tuple[tuple[int, str], ...]:
-        """All that count, for the next placement's entry."""
-        return (*self._owner.state.failures, *self._new)
-
-    def logged(self) -> None:
-        """A placement that names them is in the log, or the session was resumed."""
-        self._new = []
-
     def inherited(self, message: m.Message) -> None:
         """Count a step that an updater found not to be finite for a previous owner, which has not logged it. A rollback follows."""
-        if isinstance(message, m.Published) and message.not_finite and message.step not in dict(self.known()):
-            self._new.append((message.step, message.not_finite[0]))
+        if (
+            isinstance(message, m.Published)
+            and message.not_finite
+            and message.step not in dict(self._placing.known_failures())
+        ):
+            self._placing.new_failures.append((message.step, message.not_finite[0]))
 
     def waits(self) -> bool:
         """Whether nothing may be opened until others have computed a step again."""
-        return self._confirming is not None and self._confirming is self._owner.steps
+        return self._confirming is not None and self._confirming is self._session.steps
 
     def check_finite(self, step: int) -> None:
-        owner, steps = self._owner, self._owner.steps
+        session, steps = self._session, self._session.steps
         vnode = steps.not_finite(step) if steps is not None else None
         # Twins that disagree about the step are judged first.
-        if vnode is None or not owner.running or self.waits() or not owner.twins.counts(step):
+        if vnode is None or not session.running or self.waits() or not session.strategy.is_confirmed(step):
             return
-        if owner.contributors.strangers.not_finite(step):
+        if any(strategy.blames_unaudited(step) for strategy in session.strategies):
             return
         reason = "its loss, gradients or weights are not finite (NaN or infinity)"
 
         def confirmed(agreed: bool) -> None:
             self._confirming = None
-            if owner.steps is steps:
+            if session.steps is steps:
                 self.task_failed(vnode, step, reason, final=agreed)
 
-        if owner.audits.audit_not_finite(step, owner.state.placement[vnode].peer, confirmed):
+        if session.audits.audit_not_finite(step, session.state.placement[vnode].peer, confirmed):
             self._confirming = steps
         else:
             self.task_failed(vnode, step, reason)
@@ -76,95 +66,96 @@ class Failures:
     ) -> None:
         """Handle a failed VNode on a living PNode: roll back once; the second failure at the same step ends the session, and so does one
         that is ``final``, because it would happen again."""
-        owner = self._owner
-        if not owner.running or self._deciding is owner.steps:
+        session = self._session
+        if not session.running or self._deciding is session.steps:
             return
-        owner.effects.emit("task_failed", owner.id, {"vnode": vnode, "step": step, "cause": cause, "reason": reason})
+        session.effects.emit(
+            "task_failed", session.id, {"vnode": vnode, "step": step, "cause": cause, "reason": reason}
+        )
         if cause == "state":
             self._state_unreadable(vnode, reason)
             return
-        # The loss of a machine or a process says nothing about the step. Hosts of a pipeline have neither, and could say so for ever.
-        if cause in ("member", "hang") and owner.state.data_parallel:
-            owner.placing.roll_back()
+        if cause in session.strategy.transient_failures:
+            self._placing.roll_back()
             return
         if final or cause == "divergence":
-            owner.effects.flows.start(self._fail(step, vnode, reason))
+            session.effects.flows.start(self._fail(step, vnode, reason))
             return
-        host = owner.state.placement[vnode].peer
-        if step in {known for known, _ in self.known()}:
+        host = session.state.placement[vnode].peer
+        if step in {known for known, _ in self._placing.known_failures()}:
             # A previous owner may have known who had failed first.
             mine = self._hosts.setdefault(step, host) == host
-            if mine and owner.audits.wanted and owner.audits.leave_out(host):
-                owner.effects.flows.start(self._go_on_without(host, step, vnode, reason))
+            if mine and session.audits.wanted and session.audits.leave_out(host):
+                session.effects.flows.start(self._go_on_without(host, step, vnode, reason))
             else:
-                owner.effects.flows.start(self._fail(step, vnode, reason))
+                session.effects.flows.start(self._fail(step, vnode, reason))
             return
         if cause == "data":
             # Rows are never skipped: if some cannot be read, suspend the session, so that it can be resumed.
-            owner.suspend(step, reason)
+            session.suspend(step, reason)
             return
         self._hosts[step] = host
-        self._new.append((step, vnode))
-        owner.placing.roll_back()
+        self._placing.new_failures.append((step, vnode))
+        self._placing.roll_back()
 
     async def _go_on_without(self, host: PeerId, step: int, vnode: VNodeId, reason: str) -> None:
         """Place the session on other PNodes. If they have no room, nobody can say whether they would fail as well."""
-        owner, steps = self._owner, self._owner.steps
+        session, steps = self._session, self._session.steps
         self._deciding = steps
-        answer = await owner.effects.planned(owner.placing.problem(last_resort=True, together=True))
+        answer = await session.effects.planned(self._placing.problem(last_resort=True, together=True))
         self._deciding = None
         if isinstance(answer, str):
-            owner.audits.wrong.discard(host)
+            session.audits.wrong.discard(host)
         else:
-            owner.corrections.use_again_later()
-        if not owner.running or owner.steps is not steps:
+            self._placing.readmit_later()
+        if not session.running or session.steps is not steps:
             return  # It was placed again for another reason.
         if isinstance(answer, str):
             await self._fail(step, vnode, reason)
         else:
-            owner.placing.roll_back()
+            self._placing.roll_back()
 
     def state_refused(self, peer: PeerId, reason: str) -> None:
         """The data service has refused a host's state, because its bytes do not have the hash or size that the host has announced. That may
         happen once. If it happens again before the next commit, the session could never store anything with this host."""
-        owner, newest = self._owner, self._owner.state.newest().step
-        hosted = tuple(v for v, spot in owner.state.placement.items() if spot.peer == peer)
-        if not owner.running or not hosted:
+        session, newest = self._session, self._session.state.newest().step
+        hosted = tuple(v for v, spot in session.state.placement.items() if spot.peer == peer)
+        if not session.running or not hosted:
             return
         if self._refused.get(peer) != newest:
             self._refused[peer] = newest
-        elif owner.audits.leave_out(peer):
+        elif session.audits.leave_out(peer):
             del self._refused[peer]
             told = f"the session continues without it, because the states that it uploads are refused: {reason}"
-            owner.emit(events.PNodeLost(peer=peer, reason=told, vnodes=hosted))
-            owner.corrections.use_again_later()
-            owner.placing.roll_back()
+            session.emit(events.PNodeLost(peer=peer, reason=told, vnodes=hosted))
+            self._placing.readmit_later()
+            self._placing.roll_back()
 
     def _state_unreadable(self, vnode: VNodeId, reason: str) -> None:
         """A host could not read its state: find out whether the commit is damaged or the error was temporary."""
-        owner = self._owner
-        base, peer_snapshots, commits = owner.state.base, owner.peer_snapshots, owner.commits
-        if base.manifest is None and owner.record.init is not None:
-            owner.suspend(0, f"the initial weights of the session cannot be read: {reason}")
+        session = self._session
+        base, peer_snapshots, commits = session.state.base, session.peer_snapshots, session.commits
+        if base.manifest is None and session.record.init is not None:
+            session.suspend(0, f"the initial weights of the session cannot be read: {reason}")
             return
-        if owner.state.on_pnodes():
-            if (holder := owner.hosting.holder(vnode)) is not None:
+        if session.state.on_pnodes():
+            if (holder := session.hosting.holder(vnode)) is not None:
                 peer_snapshots.drop_keeper(vnode, holder)
             else:
                 peer_snapshots.forget()
-        if base.manifest is None or base.manifest not in commits.manifests or owner.state.on_pnodes():
-            owner.placing.roll_back()
+        if base.manifest is None or base.manifest not in commits.manifests or session.state.on_pnodes():
+            self._placing.roll_back()
             return
-        owner.become(Phase.RECOVERING)
-        owner.interrupt()
-        owner.steps = None
-        owner.effects.flows.start(commits.check(base), lambda _: owner.placing.place())
+        session.become(Phase.RECOVERING)
+        session.interrupt()
+        session.steps = None
+        session.effects.flows.start(commits.check(base), lambda _: self._placing.place())
 
     async def _fail(self, step: int, vnode: VNodeId, reason: str) -> None:
-        owner = self._owner
-        owner.become(Phase.FAILING)
+        session = self._session
+        session.become(Phase.FAILING)
         where = f"VNode {vnode}: "
         text = f"step {step}, {where}{reason.removeprefix(where)}"
-        await owner.log.written(Kind.FAIL, lambda index: {"step": step, "vnode": vnode, "reason": text})
-        owner.end(Phase.FAILED, text)
-        owner.emit(events.Failed(step=step, vnode=vnode, reason=text))
+        await session.log.written(Kind.FAIL, lambda index: {"step": step, "vnode": vnode, "reason": text})
+        session.end(Phase.FAILED, text)
+        session.emit(events.Failed(step=step, vnode=vnode, reason=text))

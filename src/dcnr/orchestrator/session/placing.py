@@ -4,32 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
+from dcnr.orchestrator.audit.pipeline.twins import paired
+from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed
 from dcnr.orchestrator.session.phase import ONGOING, Phase
+from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.session.waiting import why_it_waits
 from dcnr.orchestrator.session_log import Body
 from dcnr.protocol import messages as m
 from dcnr.session import events
 from dcnr.session.log import Base, Kind, SessionState, Spot, placed
 
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
-
 
 class Placing:
-    """See the module's docstring. ``node_types``: marks that PNodes must have."""
+    """Places a session, at its start and after every rollback or move."""
 
-    def __init__(self, owner: Owner, node_types: frozenset[str]) -> None:
-        self.ticketed = False
-        """Whether tickets were sent for the newest placement. Answers to older tickets are ignored."""
+    def __init__(self, session: Session, planner: Planner) -> None:
+        self._session, self._planner = session, planner
         self.next_kind = Kind.ROLLBACK
-        self._owner = owner
-        self.node_types = node_types
+        self.placed: events.Placed | None = None
+        """The event of the newest placement, which is repeated for new followers."""
+        self.new_failures: list[tuple[int, str]] = []
+        """Task failures, as (step, VNode), that no placement in the log lists yet."""
+        self.running_since = (session.effects.now, 0)
+        """The time at which the current placement began to run, and the step that was done then."""
+        self.improve_at = session.effects.now
+        """The earliest time at which a better placement is looked for."""
         self._refused: dict[PeerId, tuple[int, str]] = {}
         """PNodes that refused tickets: their free memory, and any other reason."""
         self._updating: set[PeerId] = set()
@@ -42,7 +47,11 @@ class Placing:
     def begin_again(self) -> None:
         """The session had ended, and an entry that resumes it is in the log."""
         self.next_kind = Kind.PLACE
-        self._refused = {}
+        self._refused, self.new_failures = {}, []
+
+    def known_failures(self) -> tuple[tuple[int, str], ...]:
+        """All task failures that count, as (step, VNode): those in the log and the new ones."""
+        return (*self._session.state.failures, *self.new_failures)
 
     def lost(self, peer: PeerId) -> None:
         """A PNode that comes back may have more memory."""
@@ -52,33 +61,33 @@ class Placing:
 
     def roll_back(self) -> None:
         """Return to the newest complete state and compute everything after it again."""
-        owner = self._owner
+        session = self._session
         if self.next_kind is Kind.MOVE:
             self.next_kind = Kind.ROLLBACK
-        if owner.checkpoints.committing:
+        if session.checkpoints.committing:
             # All its objects are stored, so write Commit before Rollback. ``Owner.place_if_needed`` continues from there.
-            owner.become(Phase.RECOVERING)
-            owner.interrupt()
+            session.become(Phase.RECOVERING)
+            session.interrupt()
             return
-        owner.checkpoints.forget()
+        session.checkpoints.forget()
         self.place()
 
     def place(self) -> None:
         """Find a placement, append ``Place`` or ``Rollback``, and hand out tickets. A newer call replaces older ones."""
-        owner = self._owner
-        if owner.phase not in ONGOING:
+        session = self._session
+        if session.phase not in ONGOING:
             return
-        owner.interrupt()
-        if owner.phase not in (Phase.STARTING, Phase.ACQUIRING):
-            owner.become(Phase.RECOVERING)
-        owner.flows.start(self._place())
+        session.interrupt()
+        if session.phase not in (Phase.STARTING, Phase.ACQUIRING):
+            session.become(Phase.RECOVERING)
+        session.flows.start(self._place())
 
     async def _place(self) -> None:
-        owner = self._owner
+        session = self._session
         # If this placement is replaced meanwhile, the next one needs that too.
-        await owner.effects.flows.run(self._read())
-        if owner.record.init is not None and owner.commits.initial is None and not owner.state.commits:
-            owner.suspend(0, "the initial weights of the session cannot be read")
+        await session.effects.flows.run(self._read())
+        if session.record.init is not None and session.commits.initial is None and not session.state.commits:
+            session.suspend(0, "the initial weights of the session cannot be read")
             return
         answer = await self._find()
         if answer is not None:
@@ -86,44 +95,38 @@ class Placing:
 
     async def _read(self) -> None:
         """Read what placements depend on."""
-        owner = self._owner
-        await owner.planner.locate(owner.record.dataset)
-        await owner.commits.load()
+        session = self._session
+        await self._planner.locate(session.record.dataset)
+        await session.commits.load()
         # The known history may come from a manifest that is no longer a commit; then start from the beginning.
-        if owner.done_step() < owner.state.newest().step:
-            await owner.history.load()
+        if session.done_step() < session.state.newest().step:
+            await session.history.load()
 
     async def _find(self) -> Placement | None:
         """Find a placement and reserve its memory. If there is none, the session waits."""
-        owner, hopeless = self._owner, list[Problem]()
+        session, hopeless = self._session, list[Problem]()
         while True:
-            problem, answer = await owner.planner.placement(owner.record.age, lambda: self._without(hopeless))
-            everybody = self.problem(last_resort=True, together=True)
+            problem, answer = await self._planner.placement(session.record.age, lambda: self._without(hopeless))
+            widest = self.problem(last_resort=True, together=True)
             if isinstance(answer, str):
                 hopeless.append(problem)
-                if problem == everybody:
+                if problem == widest:
                     self._wait(
                         why_it_waits(
-                            answer, owner.effects, owner.planner.ledger, owner.id, self._refused, owner.audits.wrong
+                            answer,
+                            session.effects,
+                            self._planner.ledger,
+                            session.id,
+                            self._refused,
+                            session.audits.wrong,
                         )
                     )
                     return None
                 continue  # Other PNodes may be used, or they have changed meanwhile, when nothing was waiting for them.
-            needs = bytes_needed(
-                owner.network,
-                owner.recipe,
-                answer.window,
-                answer.spots,
-                answer.standbys,
-                data_parallel=answer.data_parallel,
-            )
-            # A pair of a pipeline is one candidate.
-            if everybody.has_room(
-                {peer: needs[peer] for peer in (needs if answer.data_parallel else answer.spots.values())},
-                groups=answer.data_parallel,
-            ):
-                owner.effects.nodes.reserve(owner.id, needs, updates=answer.data_parallel)
-                owner.recovery.reached("decided")
+            needs = self._needs(answer, answer.spots, answer.standbys)
+            if widest.has_room(answer, needs):
+                session.effects.nodes.reserve(session.id, needs, updates=session.strategy_of(answer).exclusive)
+                session.recovery.reached("decided")
                 return answer
             # Another orchestrator has used the memory meanwhile, or a PNode was lost.
 
@@ -136,43 +139,44 @@ class Placing:
         return found if found not in hopeless else self.problem(last_resort=True, together=True)
 
     def _wait(self, reason: str) -> None:
-        owner = self._owner
-        if owner.reason != reason or self._waited_after != owner.state.instance:
-            owner.emit(events.Waiting(reason=reason))
-        self._waited_after = owner.state.instance
-        owner.become(Phase.WAITING)
-        owner.reason = reason
-        owner.moves.refuse(reason)
-        owner.contributors.end()
-        if owner.checkpoints.wanted:
-            owner.suspend(owner.state.newest().step, events.REQUESTED)
+        session = self._session
+        if session.reason != reason or self._waited_after != session.state.instance:
+            session.emit(events.Waiting(reason=reason))
+        self._waited_after = session.state.instance
+        session.become(Phase.WAITING)
+        session.reason = reason
+        self.refuse_moves(reason)
+        for strategy in session.strategies:
+            strategy.release()
+        if session.checkpoints.wanted:
+            session.suspend(session.state.newest().step, events.REQUESTED)
             return
-        owner.hosting.release()
+        session.hosting.release()
 
     def problem(self, *, last_resort: bool = False, together: bool = False) -> Problem:
         """The current placement problem. ``last_resort``: including PNodes on probation. ``together``: including both of a pair that could
         not reach each other."""
-        owner = self._owner
-        classes = [s.numeric_class for s in owner.state.placement.values()]
+        session = self._session
+        classes = [s.numeric_class for s in session.state.placement.values()]
 
         def free_bytes(peer: PeerId, node: Node) -> int:
             room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
-            return min(owner.effects.nodes.free_bytes(node, owner.id), room)
+            return min(session.effects.nodes.free_bytes(node, session.id), room)
 
-        problem = owner.planner.problem(
-            owner.network,
-            owner.extended(),
-            self.node_types,
+        problem = self._planner.problem(
+            session.network,
+            session.extended(),
+            session.node_types,
             free_bytes,
             last_resort=last_resort,
             together=together,
-            without=owner.audits.wrong,
+            without=session.audits.wrong,
         )
         prefer = max(sorted(set(classes)), key=classes.count, default="")
-        problem = replace(problem, prefer_class=prefer, current=owner.state.spots())
-        if owner.recipe.gradient_bits:
-            nodes = owner.effects.nodes
-            busy = {peer for peer, node in nodes.items() if node.updates not in (None, owner.id)} | self._updating
+        problem = replace(problem, prefer_class=prefer, current=session.state.spots())
+        if session.recipe.gradient_bits:
+            nodes = session.effects.nodes
+            busy = {peer for peer, node in nodes.items() if node.updates not in (None, session.id)} | self._updating
             free = (
                 replace(
                     c,
@@ -184,21 +188,54 @@ class Placing:
                 for c in problem.candidates
             )
             problem = replace(problem, candidates=tuple(free))
-        return owner.twins.paired(problem) if owner.recipe.redundancy > 1 else problem
+        if session.recipe.redundancy == 1:
+            return problem
+        operators = {peer: node.operator for peer, node in session.effects.nodes.items()}
+        return paired(problem, operators, {host: spot.peer for host, spot in session.state.twins.items()})
+
+    def place_if_waiting(self) -> None:
+        """Retry the placement of a waiting session, because memory was freed or a PNode has changed."""
+        if self._session.phase is Phase.WAITING:
+            self.place()
+
+    def readmit_later(self) -> None:
+        """Use the PNodes that the session has excluded again after the time of a first quarantine. A session that waits for them retries
+        then, and also when PNodes that have contradicted each other may work together again."""
+        session, limits = self._session, self._session.effects.limits
+        excluded = frozenset(session.audits.wrong)
+
+        def readmit() -> None:
+            session.audits.wrong.difference_update(excluded)
+            for peer in sorted(excluded):
+                session.strategy.invite(peer)
+            self.place_if_waiting()
+
+        session.effects.after(limits.quarantine_first_s, readmit)
+        session.effects.after(limits.pair_memory_s, self.place_if_waiting)
+
+    def leaving(self) -> list[PeerId]:
+        """The hosts that have to hand over their VNodes."""
+        nodes = ((peer, self._session.effects.nodes.usable(peer)) for peer in self._session.hosts())
+        return sorted(peer for peer, node in nodes if node is not None and not node.available)
+
+    def refuse_moves(self, reason: str) -> None:
+        """Tell the hosts that leave that there is no other place for their VNodes, so that they do not wait."""
+        for peer in self.leaving():
+            self._session.effects.send(peer, m.MoveRefused(session=self._session.id, reason=reason))
 
     # --- the log --------------------------------------------------------------------------------------------
 
     def move(self, answer: Placement, base: Base) -> None:
         """Place everything again from ``base``, without withdrawing a step."""
-        owner = self._owner
-        owner.interrupt()
-        owner.become(Phase.RECOVERING)
+        session = self._session
+        session.interrupt()
+        session.become(Phase.RECOVERING)
         self.next_kind = Kind.MOVE
-        owner.flows.start(self._log(answer, base))
+        session.flows.start(self._log(answer, base))
 
     async def _log(self, answer: Placement, base: Base | None = None) -> None:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
-        owner, nodes = self._owner, self._owner.effects.nodes
+        session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
         if any(nodes.usable(peer) is None for peer in peers):
             self.place()
@@ -208,104 +245,110 @@ class Placing:
                 peer=peer,
                 incarnation=nodes[peer].descriptor.incarnation,
                 worker=0,
-                numeric_class=offered.contributing_class if answer.data_parallel else offered.numeric_class,
+                numeric_class=session.strategy_of(answer).numeric_class(nodes[peer].capabilities),
             )
             for peer in peers
-            for offered in [nodes[peer].capabilities]
         }
-        before, failures = owner.state.placement, owner.failures.known()
-        chosen = await owner.effects.flows.run(owner.peer_snapshots.choose_base()) if base is None else base
+        before, failures = session.state.placement, self.known_failures()
+        chosen = await session.effects.flows.run(session.peer_snapshots.choose_base()) if base is None else base
 
         def body(index: LogIndex) -> dict[str, Any]:
             spots = {v: spot[peer] for v, peer in answer.spots.items()}
-            state = placed(owner.state, index=index, placement=spots, window=answer.window, base=chosen)
-            twins = {host: spot[twin] for host, twin in answer.standbys.items()}
-            state = replace(state, failures=failures, keepers=owner.peer_snapshots.logged(chosen), standbys=twins)
+            state = placed(session.state, index=index, placement=spots, window=answer.window, base=chosen)
+            standbys = {host: spot[peer] for host, peer in answer.standbys.items()}
+            state = replace(state, failures=failures, keepers=session.peer_snapshots.logged(chosen), standbys=standbys)
             state = replace(state, data_parallel=answer.data_parallel)
             return {"folded": state.to_json(), "why": answer.reasons}
 
-        if owner.state.last - owner.state.epoch >= owner.effects.limits.acquire_every:
+        if session.state.last - session.state.epoch >= session.effects.limits.acquire_every:
             # Do this only here, where tickets follow, because hosts ignore commands of another epoch than their tickets'.
-            owner.effects.flows.start(owner.log.acquire())
-        if self.next_kind is Kind.MOVE and chosen.step < owner.done_step():
+            session.effects.flows.start(session.log.acquire())
+        if self.next_kind is Kind.MOVE and chosen.step < session.done_step():
             self.next_kind = Kind.ROLLBACK  # The PNodes that kept the newest state were lost meanwhile.
-        await owner.effects.flows.run(self._write(body, before, answer))
-        gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in owner.everybody().items())
-        if gone or (owner.state.on_pnodes() and owner.peer_snapshots.gone()):
+        await session.effects.flows.run(self._write(body, before, answer))
+        gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in session.participants().items())
+        if gone or (session.state.on_pnodes() and session.peer_snapshots.gone()):
             self.place()  # It was lost while the entry was being written, before it was registered as a host or keeper.
         else:
             self._ticket()
 
     async def _write(self, body: Body, before: Mapping[VNodeId, Spot], answer: Placement) -> None:
         """Append the entry. It is written even if another placement is wanted meanwhile."""
-        owner = self._owner
-        index = await owner.log.written(self.next_kind, body)
-        owner.failures.logged()
+        session = self._session
+        index = await session.log.written(self.next_kind, body)
+        self.new_failures = []
         self.next_kind = Kind.ROLLBACK
-        owner.recovery.reached("logged")
-        found = _events(index, before, owner.state, answer)
-        owner.placed = found[-1]
+        session.recovery.reached("logged")
+        found = _events(index, before, session.state, answer)
+        self.placed = found[-1]
         for event in found:
-            owner.emit(event)
+            session.emit(event)
 
     # --- tickets --------------------------------------------------------------------------------------------
 
     def _ticket(self) -> None:
         """End the previous placement. Results of its instances are ignored from here on."""
-        owner = self._owner
-        first = not owner.done_step() and owner.state.instance <= 2
-        owner.become(Phase.STARTING if first else Phase.RECOVERING)
-        base = owner.state.base
-        owner.twins.begin(base.step)
+        session = self._session
+        first = not session.done_step() and session.state.instance <= 2
+        session.become(Phase.STARTING if first else Phase.RECOVERING)
+        base = session.state.base
         self.begin(base.step)
-        owner.hosting.ticket(owner.everybody())
-        owner.audits.began(owner.hosting.base())
-        if owner.done_step() > base.step:
-            owner.emit(events.Replaying(first=base.step + 1, last=owner.done_step()))
-            owner.checkpoints.fell_back()
+        session.hosting.ticket(session.participants())
+        session.audits.began(session.hosting.base())
+        if session.done_step() > base.step:
+            session.emit(events.Replaying(first=base.step + 1, last=session.done_step()))
+            session.checkpoints.fell_back()
 
     def begin(self, base_step: int) -> None:
         """Set up everything that follows from the logged placement, whichever orchestrator wrote it."""
-        owner = self._owner
-        self.ticketed = True
-        owner.checkpoints.begin(base_step)
-        owner.peer_snapshots.begin()
-        owner.opens.clear()
-        owner.begin_steps(base_step)
-        owner.contributors.begin()
-        owner.updaters.begin()
-        owner.effects.nodes.reserve(owner.id, self.needs(), updates=owner.state.data_parallel)
-        owner.hosting.begin()
+        session = self._session
+        session.ticketed = True
+        session.checkpoints.begin(base_step)
+        session.peer_snapshots.begin()
+        session.begin_steps(base_step)
+        for strategy in session.strategies:
+            strategy.begin()
+            if strategy is not session.strategy:
+                strategy.release()
+        self.reserve()
+        session.hosting.begin()
 
-    def needs(self) -> dict[PeerId, int]:
-        """Bytes that the logged placement needs on each PNode."""
-        owner, state = self._owner, self._owner.state
-        twins = {host: spot.peer for host, spot in state.standbys.items()}
-        return bytes_needed(
-            owner.network, owner.recipe, state.window, state.spots(), twins, data_parallel=state.data_parallel
-        )
+    def reserve(self) -> None:
+        """Reserve the memory that the logged placement needs on its PNodes."""
+        session = self._session
+        session.effects.nodes.reserve(session.id, self._logged_needs(), updates=session.strategy.exclusive)
+
+    def _logged_needs(self) -> dict[PeerId, int]:
+        state = self._session.state
+        return self._needs(state, state.spots(), {host: spot.peer for host, spot in state.standbys.items()})
+
+    def _needs(
+        self, of: SessionState | Placement, spots: Mapping[VNodeId, PeerId], standbys: Mapping[PeerId, PeerId]
+    ) -> dict[PeerId, int]:
+        network, recipe = self._session.network, self._session.recipe
+        return bytes_needed(network, recipe, of.window, spots, standbys, data_parallel=of.data_parallel)
 
     def ticket_answer(self, peer: PeerId, answer: m.TicketAnswer) -> None:
-        owner, effects = self._owner, self._owner.effects
-        if answer.instance != owner.state.instance or peer not in owner.hosting.unticketed or not owner.active:
+        session, effects = self._session, self._session.effects
+        if answer.instance != session.state.instance or peer not in session.hosting.unticketed or not session.active:
             return
         if answer.accepted:
-            owner.hosting.unticketed.discard(peer)
+            session.hosting.unticketed.discard(peer)
             self.start_if_ready()
             return
         effects.emit(
             "ticket_refused",
-            owner.id,
+            session.id,
             {"peer": peer, "reason": answer.reason, "missing_bytes": answer.missing_bytes},
         )
         # After another refusal, nothing may be reserved there any more.
-        needed = self.needs().get(peer, 0)
+        needed = self._logged_needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
-        if owner.state.data_parallel and not answer.missing_bytes:
+        if session.strategy.exclusive and not answer.missing_bytes:
             self._updating.add(peer)
         else:
             self._refused[peer] = (room, "") if answer.missing_bytes else (0, answer.reason)
-        for_memory = bool(answer.missing_bytes) or owner.state.data_parallel
+        for_memory = bool(answer.missing_bytes) or session.strategy.exclusive
         effects.flows.start(self._retry(peer, room, needed, for_memory=for_memory))
         self.place()
 
@@ -313,14 +356,14 @@ class Placing:
         """Use a PNode again that refused a ticket of ``needed_bytes`` when it had ``room_bytes`` free. ``for_memory``: do so as soon as
         its heartbeats show that enough memory has become free, or after a backoff if they show some more. Otherwise it takes about
         ``recover_wait_s``, because nothing tells when a disk is cleared."""
-        effects, limits = self._owner.effects, self._owner.effects.limits
+        effects, limits = self._session.effects, self._session.effects.limits
         # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
-        jitter, node = 0.5 + effects.share(self._owner.id), effects.nodes[peer]
+        jitter, node = 0.5 + effects.share(self._session.id), effects.nodes[peer]
         until = Instant(effects.awake + limits.recover_wait_s * jitter)
         backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
         backed_off = Instant(effects.awake + backoff_s * jitter)
         pause_s, least_bytes, refused_at = limits.heartbeat_interval_s * jitter, room_bytes, effects.now
-        while not effects.reached(until) and self._owner.active:
+        while not effects.reached(until) and self._session.active:
             before_bytes = node.memory_free_bytes
             least_bytes = min(least_bytes, before_bytes)
             await effects.pause(pause_s)
@@ -335,19 +378,25 @@ class Placing:
                 break
         self._refused.pop(peer, None)
         self._updating.discard(peer)
-        self._owner.place_if_waiting()
+        self.place_if_waiting()
 
     def start_if_ready(self) -> None:
         """Begin to compute when all hosts have accepted their tickets, and all former ones have released the session."""
-        owner = self._owner
-        if not owner.hosting.ready or not self.ticketed or owner.phase not in (Phase.RECOVERING, Phase.STARTING):
+        session = self._session
+        if not session.hosting.ready or not session.ticketed or session.phase not in (Phase.RECOVERING, Phase.STARTING):
             return
-        owner.become(Phase.RUNNING)
-        owner.reason, self._backoff_s = "", 0.0
-        owner.recovery.reached("ticketed")
-        owner.moves.began(owner.state.base.step)
-        owner.finish_if_done()  # The base may already be the last step.
-        owner.advance()
+        session.become(Phase.RUNNING)
+        session.reason, self._backoff_s = "", 0.0
+        session.recovery.reached("ticketed")
+        self.started(session.state.base.step)
+        session.finish_if_done()  # The base may already be the last step.
+        session.advance()
+
+    def started(self, done_step: int) -> None:
+        """Note that the placement has begun to run after ``done_step``."""
+        effects = self._session.effects
+        self.running_since = (effects.now, done_step)
+        self.improve_at = Instant(effects.now + effects.limits.rebalance_every_s)
 
 
 def _events(

@@ -9,7 +9,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.session import events
 
 
-class Recovery:
+class RecoveryTimer:
     """Reports how long each part of a recovery takes, from the last sign of life of a lost PNode until the interrupted step is done."""
 
     def __init__(self, effects: Effects, emit: Callable[[events.RecoveryPhase], None]) -> None:

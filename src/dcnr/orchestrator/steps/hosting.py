@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from typing import Protocol
 
 from dcnr.ids import Instance, PeerId, SessionId, VNodeId
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
@@ -15,8 +17,20 @@ from dcnr.protocol import messages as m
 from dcnr.session.record import Record
 
 
+class HostedSession(Protocol):
+    """The interface of a session to its :class:`Hosting`."""
+
+    @property
+    def active(self) -> bool: ...
+
+    @property
+    def strategy(self) -> Strategy: ...
+
+    def extended(self) -> Record: ...
+
+
 class Hosting:
-    """Sends tickets and withdrawals, and tracks who must still answer. ``active``: whether the session runs under this owner."""
+    """Sends the tickets and withdrawals of a session, and tracks who must still answer."""
 
     def __init__(
         self,
@@ -27,8 +41,7 @@ class Hosting:
         written: Network,
         commits: Commits,
         peer_snapshots: PeerSnapshots,
-        record: Callable[[], Record],
-        active: Callable[[], bool],
+        session: HostedSession,
     ) -> None:
         self.unticketed: set[PeerId] = set()
         """Hosts that have not accepted their tickets."""
@@ -46,8 +59,7 @@ class Hosting:
         self._written = written
         self._commits = commits
         self._peer_snapshots = peer_snapshots
-        self._record = record
-        self._active = active
+        self._session = session
         self._holders: Mapping[VNodeId, m.Neighbour] = {}
         """Per VNode, the PNode from which its host fetches a base state that is not in the store."""
         self._holding: set[PeerId] = set()
@@ -71,18 +83,11 @@ class Hosting:
 
     def begin(self) -> None:
         """Resets the handshake for a newly logged placement. Its hosts may have their tickets already, from a previous owner."""
-        placement = self._log.state.placement
-        self.unticketed, self.unwithdrawn, self.replaced = set(), set(), set()
-        self._holding |= self._updaters()
-        self.unloaded = {spot.peer for vnode, spot in placement.items() if vnode in self._commits.stateful}
-        self._with_snapshots |= {spot.peer for spot in placement.values()}
-        if self._log.state.data_parallel:
-            self.unloaded |= self._updaters()
-            self._with_snapshots |= self._updaters()
-
-    def _updaters(self) -> set[PeerId]:
         state = self._log.state
-        return {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
+        self.unticketed, self.unwithdrawn, self.replaced = set(), set(), set()
+        self._holding |= {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
+        self.unloaded = {*(p for vnode, p in state.spots().items() if vnode in self._commits.stateful), *state.updaters}
+        self._with_snapshots |= {*state.spots().values(), *state.updaters}
 
     def ticket(self, hosts: Collection[PeerId]) -> None:
         """Send tickets to the hosts of a new placement, and withdraw the session from the others."""
@@ -110,9 +115,8 @@ class Hosting:
         state, states = self._log.state, self.base().states
         token = self._peer_snapshots.token
         held = {v: ((holder,), token) for v, holder in self._holders.items()}
-        self._effects.send(
-            peer, tickets(self._effects, self._id, self._record(), self._written, state, peer, states, held, token)
-        )
+        common = tickets(self._effects, self._id, self._session.extended(), self._written, state, peer, states, held)
+        self._effects.send(peer, self._session.strategy.ticket(common))
 
     def base(self) -> RestorePoint:
         """The state from which the placement starts, or the newest commit if the manifest of that state is lost."""
@@ -125,9 +129,7 @@ class Hosting:
     def withdraw(self, peer: PeerId, *, forget: bool = False) -> None:
         """Withdraws the session from a PNode. With ``forget``, the PNode deletes the session's data as well."""
         state = self._log.state
-        # A previous owner may have replaced an updater.
-        replaced = peer not in self._updaters() if state.data_parallel else peer in self.replaced
-        current = self._active() and not self.released and not replaced
+        current = self._session.active and not self.released and not self._session.strategy.was_replaced(peer)
         self._effects.send(
             peer,
             m.Withdraw(
@@ -155,11 +157,11 @@ class Hosting:
         state = self._log.state
         if message.epoch != state.epoch or message.before < state.instance:
             return False
-        active = self._active()
+        active = self._session.active
         if not active:
             self._with_snapshots.discard(peer)
         self.unwithdrawn.discard(peer)
-        if not active or peer not in (self._updaters() if state.data_parallel else state.spots().values()):
+        if not active or peer not in (*state.spots().values(), *state.updaters):
             self._holding.discard(peer)
         return True
 

@@ -265,7 +265,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         """Open nothing beyond ``step`` until the move, for a limited time."""
         self._hold = step
         # A data-parallel step can take longer than a session may stop.
-        self._deadline_pending = self._log.state.data_parallel
+        self._deadline_pending = self._owner.strategy.long_steps
         if not self._deadline_pending:
             self._limit_stop(step)
 

@@ -13,6 +13,7 @@ from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.machine import Instant
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule
+from dcnr.orchestrator.session.strategy import Strategy
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.step import StepMachine
@@ -36,6 +37,9 @@ class SnapshotOwner(Protocol):
 
     @property
     def active(self) -> bool: ...
+
+    @property
+    def strategy(self) -> Strategy: ...
 
     def hosts(self) -> Mapping[PeerId, object]: ...
 

@@ -24,11 +24,9 @@ def tickets(
     peer: PeerId,
     states: Mapping[VNodeId, StoredState | None],
     held: Mapping[VNodeId, tuple[tuple[m.Neighbour, ...], str]],
-    shelf_token: str = "",
 ) -> m.Tickets:
     """Builds the ticket of a host or twin for the placement in ``state``. ``states``: the object of every VNode with parameters; ``None`` =
-    initialized from the seed. ``held``: for states that are not in the store, their keepers in the order in which to ask, and the token.
-    ``shelf_token``: for the snapshot stores through which contributors and updaters exchange shards."""
+    initialized from the seed. ``held``: for states that are not in the store, their keepers in the order in which to ask, and the token."""
     token = effects.token(f"objects/{id}/read")
     of = next((host for host, twin in state.standbys.items() if twin.peer == peer), peer)
     spots = {v: replace(spot, peer=peer) if spot.peer == of else spot for v, spot in state.placement.items()}
@@ -60,11 +58,9 @@ def tickets(
         states=tuple(refs),
         rows=record.recipe.rows,
         authority=state.authority,
-        receipts=effects.community is not None and not state.data_parallel,
+        receipts=effects.community is not None,
         twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.twins.items() if host != of),
         held_back=of != peer and of in state.twins,
         batched=not state.twins,
-        contributed=state.data_parallel,
-        shelf_token=shelf_token if state.data_parallel else "",
         model_name=effects.model_name(record),
     )

@@ -5,44 +5,41 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.model.graph import canonical_json
-from dcnr.orchestrator.data_parallel.transfers import Orders
+from dcnr.orchestrator.data_parallel.transfers import TransferOrders
+from dcnr.orchestrator.session.session import Session
 from dcnr.protocol import messages as m
 from dcnr.session.tokens import writing
 from dcnr.trust.sums import SumReceipt, WrongSum
 
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
 
-
-def evidence_of(owner: Owner, claimed: m.Signed, auditors: Sequence[m.Signed]) -> WrongSum:
+def evidence_of(session: Session, claimed: m.Signed, auditors: Sequence[m.Signed]) -> WrongSum:
     """With only what was signed."""
-    offered = (node.capabilities for node in owner.effects.nodes.values())
+    offered = (node.capabilities for node in session.effects.nodes.values())
     numeric_class = SumReceipt.from_bytes(claimed.body).numeric_class
     facts = next((each.class_facts for each in offered if each.contributing_class == numeric_class), ())
     return WrongSum(
         receipt=claimed,
         auditors=tuple(auditors),
-        record=owner.record.to_bytes(),
-        definition=canonical_json(owner.written.definition),
+        record=session.record.to_bytes(),
+        definition=canonical_json(session.written.definition),
         portable=any(fact.startswith("portable=") for fact in facts),
     )
 
 
 async def with_objects(
-    owner: Owner,
-    orders: Orders,
+    session: Session,
+    orders: TransferOrders,
     flows: Flows,
     evidence: WrongSum,
     trusted: SumReceipt,
     published: tuple[PeerId, m.Weights],
 ) -> tuple[WrongSum, int]:
     """The evidence when they are in the store, and their bytes; without them if that fails. ``trusted``: of the auditor that has the rows."""
-    effects, (updater, weights), session = owner.effects, published, shared(owner.id)
+    effects, (updater, weights), id = session.effects, published, shared(session.id)
     slices = tuple(each.sha256 for each in weights.slices)
     evidence = replace(evidence, weights=slices, behind=trusted.step - 1 - weights.step)
     size_bytes = sum(each.size_bytes for each in weights.slices)
@@ -52,12 +49,12 @@ async def with_objects(
         nonlocal failed
         for each in objects:
             if not failed:
-                store = partial(orders.store, peer, trusted.step, each, effects.token(writing(session, peer)))
+                store = partial(orders.store, peer, trusted.step, each, effects.token(writing(id, peer)))
                 outcome: m.Outcome = await Asked(store)
                 if outcome.failure:
                     failed = True
                     data = {"missing": [each.sha256], "peer": peer, "reason": outcome.failure}
-                    effects.emit("evidence_incomplete", owner.id, data)
+                    effects.emit("evidence_incomplete", session.id, data)
 
     rows = dict.fromkeys(m.Slice(sha256=sha256, size_bytes=0) for columns in trusted.rows for sha256 in columns)
     await flows.together((upload(updater, weights.slices), upload(trusted.peer, list(rows))))

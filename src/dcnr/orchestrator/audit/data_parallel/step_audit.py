@@ -10,23 +10,21 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from dcnr.errors import ProtocolError
 from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.machine import Instant
+from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.data_parallel.evidence import evidence_of, with_objects
-from dcnr.orchestrator.audit.data_parallel.untrusted import Strangers
-from dcnr.orchestrator.data_parallel.assignment import StepWork, WrittenSum
-from dcnr.orchestrator.data_parallel.transfers import Orders
+from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
+from dcnr.orchestrator.data_parallel.transfers import TransferOrders
+from dcnr.orchestrator.session.session import Session
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges
 from dcnr.trust.sums import SumReceipt, WrongSum
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
-
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
 
 AUDITORS_MOST = 4
 """After so many auditors that all disagree, an audit ends without a result."""
@@ -36,7 +34,7 @@ SLOWEST = 20.0
 """But never more than so many times as long as that one."""
 
 
-class Step(Protocol):
+class AuditedStep(Protocol):
     """The step whose sums are audited."""
 
     @property
@@ -56,7 +54,7 @@ class Step(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Signed:
+class SignedSum:
     """A sum with its receipt."""
 
     receipt: SumReceipt
@@ -65,8 +63,8 @@ class Signed:
 
 @dataclass(slots=True, kw_only=True)
 class _Audit:
-    claimed: Signed
-    found: list[Signed] = field(default_factory=list)
+    claimed: SignedSum
+    found: list[SignedSum] = field(default_factory=list)
     asked: list[PeerId] = field(default_factory=list)
     void: bool = False
     """The sum has not arrived. It is audited all the same: otherwise a liar could leave whenever it is."""
@@ -74,16 +72,29 @@ class _Audit:
     """The result, while its objects are being stored."""
 
 
-class Checks:
+class StepAudit:
     """See the module's docstring. Every change is followed by :meth:`advance`."""
 
-    def __init__(self, owner: Owner, step: Step, work: StepWork, strangers: Strangers, orders: Orders) -> None:
-        self._owner, self._step, self._work, self._strangers, self._orders = owner, step, work, strangers, orders
-        self._undrawn: dict[Ranges, Signed] = {}
+    def __init__(
+        self,
+        session: Session,
+        step: AuditedStep,
+        assignment: MicrobatchAssignment,
+        trust: ContributorTrust,
+        orders: TransferOrders,
+    ) -> None:
+        self._session, self._step, self._assignment, self._trust, self._orders = (
+            session,
+            step,
+            assignment,
+            trust,
+            orders,
+        )
+        self._undrawn: dict[Ranges, SignedSum] = {}
         self._audits: dict[Ranges, _Audit] = {}
         self.passed: dict[Ranges, Sequence[PeerId]] = {}
         """Sums that have passed, with their auditors."""
-        self._flows = Flows(beside=owner.effects.flows)
+        self._flows = Flows(beside=session.effects.flows)
         self._waiting: list[Callable[[None], None]] = []
         self._rates: dict[PeerId, float] = {}
 
@@ -95,34 +106,34 @@ class Checks:
         """A conviction counts without the objects of its evidence, too. It follows when the session has done what has ended the step."""
         self._flows.stop()
         for wrong in (audit.wrong for audit in self._audits.values() if audit.wrong is not None):
-            self._owner.effects.after(0.0, partial(self._convict, wrong, 0))
+            self._session.effects.after(0.0, partial(self._convict, wrong, 0))
 
     # --- sums -----------------------------------------------------------------------------------------------
 
-    def read(self, written: WrittenSum) -> Signed:
+    def read(self, written: WrittenSum) -> SignedSum:
         """Raises :class:`ProtocolError` unless its contributor has signed what it was told to compute."""
-        owner, work = self._owner, self._work
+        session, assignment = self._session, self._assignment
         if len(written.receipt) != 1:
             raise ProtocolError("it has not signed its sum")
-        receipt = SumReceipt.open(written.receipt[0], owner.effects.verify)
-        valid = {cost.vnode: cost.count for cost in owner.opens.valid_targets(work.step)}
-        counts = tuple(valid[cost.node_id] for cost in owner.network.definition.costs)
-        numeric_class = next(iter(owner.state.placement.values())).numeric_class
-        task = owner.id, work.step, self._step.version, numeric_class, written.microbatches, counts
-        if (receipt.peer, receipt.task, len(receipt.digests)) != (written.peer, task, work.slices):
+        receipt = SumReceipt.open(written.receipt[0], session.effects.verify)
+        valid = {cost.vnode: cost.count for cost in session.batches.valid_targets(assignment.step)}
+        counts = tuple(valid[cost.node_id] for cost in session.network.definition.costs)
+        numeric_class = next(iter(session.state.placement.values())).numeric_class
+        task = session.id, assignment.step, self._step.version, numeric_class, written.microbatches, counts
+        if (receipt.peer, receipt.task, len(receipt.digests)) != (written.peer, task, assignment.shards):
             raise ProtocolError("it has signed another sum than it was to compute")
-        measures = sum(metric.type == "activation_rms" for metric in owner.network.definition.metrics)
+        measures = sum(metric.type == "activation_rms" for metric in session.network.definition.metrics)
         if not all(len(losses) == len(counts) and all(map(math.isfinite, losses)) for losses in receipt.losses):
             raise ProtocolError("it has not signed a finite loss of each cost")
         if not all(len(each) == measures and all(0 <= one < math.inf for one in each) for each in receipt.squares):
             raise ProtocolError("it has not signed each measure of the activations")
-        return Signed(receipt=receipt, signed=written.receipt[0])
+        return SignedSum(receipt=receipt, signed=written.receipt[0])
 
-    def take(self, found: Signed) -> None:
+    def take(self, found: SignedSum) -> None:
         """A sum of a stranger counts, unless it is found to be wrong."""
         self._undrawn[found.receipt.microbatches] = found
 
-    def computed(self, found: Signed) -> None:
+    def computed(self, found: SignedSum) -> None:
         """An auditor has computed a sum."""
         audit = self._audits.get(found.receipt.microbatches)
         if audit is not None and audit.asked[-1:] == [found.receipt.peer]:
@@ -135,7 +146,7 @@ class Checks:
         if microbatches in self._audits:
             self._audits[microbatches].void = True
         else:
-            self._work.void(microbatches)
+            self._assignment.void(microbatches)
 
     def advance(self) -> None:
         """Draw when all sums are signed, and let the audits see what has changed."""
@@ -145,9 +156,9 @@ class Checks:
         waiting, self._waiting = self._waiting, []
         for then in waiting:
             then(None)
-        if self._undrawn and self._work.complete:
+        if self._undrawn and self._assignment.complete:
             sums, self._undrawn = self._undrawn, {}
-            drawn = self._strangers.drawn(dict.fromkeys(each.receipt.peer for each in sums.values()), self._work.step)
+            drawn = self._trust.drawn(dict.fromkeys(each.receipt.peer for each in sums.values()), self._assignment.step)
             audits = {key: _Audit(claimed=each) for key, each in sums.items() if each.receipt.peer in drawn}
             self._audits |= audits
             for audit in audits.values():
@@ -159,62 +170,62 @@ class Checks:
     # --- an audit -------------------------------------------------------------------------------------------
 
     async def _audit(self, audit: _Audit) -> None:
-        claimed, strangers, step = audit.claimed.receipt, self._strangers, self._work.step
+        claimed, trust, step = audit.claimed.receipt, self._trust, self._assignment.step
         while not (result := self._verdict(audit)) and (auditor := await self._find(audit)) is not None:
             await self._compute(audit, auditor)
         others = [each for each in audit.found if each.receipt.result != claimed.result]
-        trusted = next((each for each in others if not strangers.has(each.receipt.peer)), None)
+        trusted = next((each for each in others if not trust.is_untrusted(each.receipt.peer)), None)
         auditors = [each.receipt.peer for each in audit.found]
         size_bytes = 0
         if result == FAILED:
             assert trusted is not None
             agreeing = [each.signed for each in others if each.receipt.result == trusted.receipt.result]
-            audit.wrong = evidence_of(self._owner, audit.claimed.signed, agreeing)
-            strangers.auditors.archive.expect_sum(shared(self._owner.id))
+            audit.wrong = evidence_of(self._session, audit.claimed.signed, agreeing)
+            trust.auditors.archive.expect_sum(shared(self._session.id))
             while (weights := self._step.weights()) is None:
                 await self._changed()
             audit.wrong, size_bytes = await with_objects(
-                self._owner, self._orders, self._flows, audit.wrong, trusted.receipt, weights
+                self._session, self._orders, self._flows, audit.wrong, trusted.receipt, weights
             )
         del self._audits[claimed.microbatches]
         if audit.void:
-            self._work.void(claimed.microbatches)
+            self._assignment.void(claimed.microbatches)
         if result == PASSED:
             self.passed |= {} if audit.void else {claimed.microbatches: auditors}
-            strangers.auditors.suspect(*(each.receipt.peer for each in others))
-            self._tell(claimed, PASSED, auditors)
+            trust.auditors.suspect(*(each.receipt.peer for each in others))
+            self._emit(claimed, PASSED, auditors)
             return
         self._step.refuse(claimed.peer, "its sum has not passed an audit", doubt=False)
         if audit.wrong is not None:
             self._convict(audit.wrong, size_bytes)
         elif trusted is not None:
-            self._tell(
+            self._emit(
                 claimed, UNAUDITED, auditors, "a trusted PNode got another result, and no other one could decide"
             )
-            strangers.contradicted(claimed.peer, step, trusted.receipt.peer)
+            trust.contradicted(claimed.peer, step, trusted.receipt.peer)
         else:
-            self._tell(claimed, UNAUDITED, auditors, "no trusted PNode could compute it, so it does not count")
+            self._emit(claimed, UNAUDITED, auditors, "no trusted PNode could compute it, so it does not count")
 
     def _convict(self, wrong: WrongSum, size_bytes: int) -> None:
         """``size_bytes``: of the objects of the evidence."""
         claimed, auditors = wrong.account, [other.peer for other in wrong.others]
-        evidence = self._strangers.auditors.archive.keep_sum(wrong, shared(self._owner.id), size_bytes)
-        self._tell(claimed, FAILED, auditors, evidence=evidence)
-        self._strangers.failed(claimed.peer, claimed.step, auditors, evidence)
+        evidence = self._trust.auditors.archive.keep_sum(wrong, shared(self._session.id), size_bytes)
+        self._emit(claimed, FAILED, auditors, evidence=evidence)
+        self._trust.failed(claimed.peer, claimed.step, auditors, evidence)
 
-    def _tell(
+    def _emit(
         self, claimed: SumReceipt, result: str, auditors: Sequence[PeerId], reason: str = "", evidence: str = ""
     ) -> None:
         data = {"peer": claimed.peer, "first": claimed.step, "last": claimed.step, "result": result}
         more = {"auditors": list(auditors), "reason": reason, "evidence": evidence}
-        self._owner.effects.emit("audited", self._owner.id, data | more)
+        self._session.effects.emit("audited", self._session.id, data | more)
 
     def _verdict(self, audit: _Audit) -> str:
         """See :func:`~dcnr.trust.verdict.decided`. A trusted auditor that finds no difference is enough."""
         claimed = audit.claimed.receipt.result
 
-        def is_trusted(each: Signed) -> bool:
-            return not self._strangers.has(each.receipt.peer)
+        def is_trusted(each: SignedSum) -> bool:
+            return not self._trust.is_untrusted(each.receipt.peer)
 
         if any(is_trusted(each) and each.receipt.result == claimed for each in audit.found):
             return PASSED
@@ -230,23 +241,23 @@ class Checks:
     async def _find(self, audit: _Audit) -> PeerId | None:
         """Wait for a contributor that has nothing else to do. A stranger is chosen by chance, because two may belong to the same person.
         After a difference, a trusted one comes first, and one that is behind gets some time for the weights."""
-        peer, strangers, effects = audit.claimed.receipt.peer, self._strangers, self._owner.effects
+        peer, trust, effects = audit.claimed.receipt.peer, self._trust, self._session.effects
         until = Instant(effects.awake + effects.limits.summing_patience_s)
         while len(audit.found) < AUDITORS_MOST:
-            rates, parts = self._rates, self._work.parts
-            suitable = [each for each in rates if each != peer and each not in audit.asked and each in parts]
-            trusted = [each for each in suitable if not strangers.has(each)]
-            if trusted and audit.found and all(strangers.has(each.receipt.peer) for each in audit.found):
+            rates, workloads = self._rates, self._assignment.workloads
+            suitable = [each for each in rates if each != peer and each not in audit.asked and each in workloads]
+            trusted = [each for each in suitable if not trust.is_untrusted(each)]
+            if trusted and audit.found and all(trust.is_untrusted(each.receipt.peer) for each in audit.found):
                 suitable = trusted
             elif not audit.found:
                 least = self._least_rate(peer)
                 suitable = [each for each in suitable if rates[each] >= least or each in trusted]
-            behind = parts.keys() - {peer, *rates, *audit.asked} if audit.found else ()
+            behind = workloads.keys() - {peer, *rates, *audit.asked} if audit.found else ()
             # Nothing is added without a trusted one, either.
-            if not suitable and not all(map(strangers.has, rates)) and (not behind or effects.reached(until)):
+            if not suitable and not all(map(trust.is_untrusted, rates)) and (not behind or effects.reached(until)):
                 return None
-            if free := [each for each in suitable if parts[each].free]:
-                if audit.found or not strangers.auditors.is_proven(peer):
+            if free := [each for each in suitable if workloads[each].free]:
+                if audit.found or not trust.auditors.is_proven(peer):
                     free = [each for each in free if each in trusted] or free
                 return free[int(effects.draw_key(), 16) % len(free)]
             await self._changed()
@@ -254,22 +265,22 @@ class Checks:
 
     def _least_rate(self, audited: PeerId) -> float:
         """Strangers can lie about their speed, so nobody has to be faster than a trusted PNode."""
-        trusted = (rate for peer, rate in self._rates.items() if not self._strangers.has(peer))
+        trusted = (rate for peer, rate in self._rates.items() if not self._trust.is_untrusted(peer))
         best = max(trusted, default=math.inf)
         return max(min(best, self._rates.get(audited, math.inf)) / SLOWER, best / SLOWEST)
 
     async def _compute(self, audit: _Audit, auditor: PeerId) -> None:
         """Until the auditor has signed its sum, or is lost or too slow."""
-        effects, work, claimed = self._owner.effects, self._work, audit.claimed.receipt
+        effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
         rate = self._rates[auditor]
-        if self._strangers.has(auditor) and math.isfinite(least := self._least_rate(claimed.peer)):
+        if self._trust.is_untrusted(auditor) and math.isfinite(least := self._least_rate(claimed.peer)):
             rate = max(rate, least)
         until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * len(claimed.rows) / rate)
         audit.asked.append(auditor)
-        known, share = len(audit.found), work.audit(auditor, claimed.microbatches)
-        while len(audit.found) == known and work.audits(auditor, share):
+        known, share = len(audit.found), assignment.audit(auditor, claimed.microbatches)
+        while len(audit.found) == known and assignment.audits(auditor, share):
             if effects.reached(until):
                 self._step.leave_out(auditor, "it takes too long for an audit")
                 break
             await self._changed()
-        work.end_audit(auditor, share)
+        assignment.end_audit(auditor, share)

@@ -126,10 +126,6 @@ class Twins:
         """Whether nothing may be opened until a disagreement is decided."""
         return self._deciding
 
-    def paired(self, problem: Problem) -> Problem:
-        operators = {peer: node.operator for peer, node in self._effects.nodes.items()}
-        return paired(problem, operators, {host: spot.peer for host, spot in self.pairs.items()})
-
     # --- reports --------------------------------------------------------------------------------------------
 
     def report(self, peer: PeerId, message: m.Message) -> bool:

@@ -4,23 +4,21 @@ were not audited. If one of them is found to be wrong, the session returns to a 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, TRAINING_FLOPS
 from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
+from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
-
-if TYPE_CHECKING:
-    from dcnr.orchestrator.session.owner import Owner
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,14 +31,13 @@ class _Unaudited:
     """The first one after its newest audit; 0 = there is none."""
 
 
-class Strangers:
+class ContributorTrust:
     """See the module's docstring. Without a community there are none, and nothing happens here."""
 
-    def __init__(self, owner: Owner, auditors: Auditors) -> None:
-        self._owner = owner
-        self.auditors = auditors
+    def __init__(self, session: Session, auditors: Auditors, corrections: Corrections) -> None:
+        self._session, self.auditors, self._corrections = session, auditors, corrections
         self._flops = (
-            TRAINING_FLOPS * owner.recipe.rows * sum(info.flops_per_row for info in owner.network.vnodes.values())
+            TRAINING_FLOPS * session.recipe.rows * sum(info.flops_per_row for info in session.network.vnodes.values())
         )
         """Of a microbatch."""
         self._unaudited: dict[PeerId, _Unaudited] = {}
@@ -50,17 +47,17 @@ class Strangers:
         """Up to this step, every sum is audited."""
         self._credit: dict[PeerId, SettledWork] = {}
         """What is not settled yet."""
-        self._settled_at = owner.effects.now
+        self._settled_at = session.effects.now
         self._doubts: dict[PeerId, list[Instant]] = {}
 
-    def has(self, peer: PeerId) -> bool:
+    def is_untrusted(self, peer: PeerId) -> bool:
         """Whether a PNode is one: its sums may be wrong on purpose."""
-        effects = self._owner.effects
+        effects = self._session.effects
         return effects.community is not None and not (peer in effects.nodes and trusts(effects, effects.nodes[peer]))
 
     def newcomers(self, peers: Iterable[PeerId]) -> Quota:
         """Those that have not passed enough audits, if the charter limits their share of a session."""
-        community, count = self._owner.effects.community, self._owner.recipe.microbatches
+        community, count = self._session.effects.community, self._session.recipe.microbatches
         percent = None if community is None else community.charter.limits.get("unvetted")
         if percent is None:
             return Quota()
@@ -68,18 +65,18 @@ class Strangers:
 
     def drawn(self, peers: Iterable[PeerId], step: int) -> set[PeerId]:
         """Whose sums are audited. One number decides for all, so that few steps wait for audits."""
-        share = int(self._owner.effects.draw_key(), 16) / 2**128
-        everybody = step <= self._all_until or step == self._owner.recipe.steps
-        return {peer for peer in peers if everybody or share < self.auditors.rate(peer)}
+        share = int(self._session.effects.draw_key(), 16) / 2**128
+        participants = step <= self._all_until or step == self._session.recipe.steps
+        return {peer for peer in peers if participants or share < self.auditors.rate(peer)}
 
     # --- what has counted -----------------------------------------------------------------------------------
 
     def begin_step(self, step: int) -> None:
         """The newest steps of a previous owner are not in the ledger, but PNodes that are not proven were audited in them."""
-        owner = self._owner
-        if self._inherited is None and owner.effects.community is not None:
-            proven = filter(self.auditors.is_proven, owner.effects.nodes)
-            self._inherited = self.auditors.took_part(owner.id).union(proven) if step > 1 else set()
+        session = self._session
+        if self._inherited is None and session.effects.community is not None:
+            proven = filter(self.auditors.is_proven, session.effects.nodes)
+            self._inherited = self.auditors.took_part(session.id).union(proven) if step > 1 else set()
 
     def leave(self) -> None:
         """Another orchestrator may own the session until this one does again."""
@@ -88,7 +85,7 @@ class Strangers:
 
     def counted(self, step: int, microbatches: Mapping[PeerId, int], passed: Mapping[PeerId, Sequence[PeerId]]) -> None:
         """A step is done. ``passed``: the auditors of those whose sums were all audited."""
-        effects = self._owner.effects
+        effects = self._session.effects
         for peer, count in microbatches.items():
             effects.nodes.count(peer, count * self._flops)
         if effects.community is None:
@@ -99,7 +96,9 @@ class Strangers:
                 self.auditors.settle(filter(None, (before, replace(work, result=PASSED, auditors=tuple(passed[peer])))))
             else:
                 self._credit[peer] = replace(before, last=step, flops=before.flops + work.flops) if before else work
-            if self.has(peer) and (peer in self._unaudited or all(map(self.has, passed.get(peer, ())))):
+            if self.is_untrusted(peer) and (
+                peer in self._unaudited or all(map(self.is_untrusted, passed.get(peer, ())))
+            ):
                 found = self._unaudited.setdefault(peer, _Unaudited(first=self._first(peer) or step, since=0))
                 found.since = 0 if peer in passed else found.since or step
         if effects.now - self._settled_at > effects.limits.ledger_interval_s:
@@ -107,15 +106,15 @@ class Strangers:
 
     def settle(self) -> None:
         """Write down the credit."""
-        works, self._credit, self._settled_at = self._credit, {}, self._owner.effects.now
+        works, self._credit, self._settled_at = self._credit, {}, self._session.effects.now
         if works:
             self.auditors.settle(works.values())
 
     def _work(self, peer: PeerId, step: int, microbatches: int, result: str) -> SettledWork:
-        owner, flops = self._owner, microbatches * self._flops
-        instance = Instance(owner.state.instance)
+        session, flops = self._session, microbatches * self._flops
+        instance = Instance(session.state.instance)
         return SettledWork(
-            peer=peer, session=owner.id, instance=instance, first=step, last=step, flops=flops, result=result
+            peer=peer, session=session.id, instance=instance, first=step, last=step, flops=flops, result=result
         )
 
     def _first(self, peer: PeerId) -> int:
@@ -124,14 +123,13 @@ class Strangers:
             return self._unaudited[peer].first
         return int(peer in (self._inherited or ()))  # A previous owner knew more.
 
-    def keeps(self, step: int) -> bool:
+    def keeps(self, step: int, contributors: Collection[PeerId]) -> bool:
         """Whether the commit of a step is the newest one from before what somebody here has computed since its newest audit. If
         that is the initial state, the first commit is kept: a session returns to its beginning only as long as it has that one."""
-        owner = self._owner
-        kept = owner.corrections.kept(step)
+        kept = self._corrections.kept(step)
         later = [each for each in kept if each > step]
         after = 0 if kept[:2] == [0, step] else step
-        here = (found for peer, found in self._unaudited.items() if owner.contributors.has(peer))
+        here = (found for peer, found in self._unaudited.items() if peer in contributors)
         return any(after < found.since <= min(later, default=found.since) for found in here)
 
     # --- what follows ---------------------------------------------------------------------------------------
@@ -155,8 +153,8 @@ class Strangers:
 
     def doubt(self, peer: PeerId) -> None:
         """It has held up a step. The session goes on without a stranger that does so again within an hour."""
-        effects = self._owner.effects
-        if self.has(peer):
+        effects = self._session.effects
+        if self.is_untrusted(peer):
             recent = [at for at in self._doubts.get(peer, ()) if effects.now - at < effects.limits.quarantine_first_s]
             self._doubts[peer] = [*recent, effects.now]
             self.auditors.suspect(peer)
@@ -172,17 +170,17 @@ class Strangers:
         self._all_until = step
         wrong = self._wrong(peers, step, "it is not finite, and not all sums of gradients before it were audited")
         since = min(self._unaudited[peer].since for peer in peers)
-        self._owner.corrections.wrong(replace(wrong, unproven=since))
+        self._corrections.wrong(replace(wrong, unproven=since))
         return True
 
     def _wrong(self, peers: Sequence[PeerId], step: int, reason: str) -> Wrong:
         """If no commit is left from before their first steps without an audit, the session returns to one before their newest ones."""
-        owner = self._owner
+        session = self._session
         since = min((self._unaudited[peer].since or step for peer in peers if peer in self._unaudited), default=step)
-        commits = [commit.step for commit in owner.state.commits]
+        commits = [commit.step for commit in session.state.commits]
         before = max((each for each in commits if each < since), default=min(commits, default=0))
         return Wrong(
-            instance=owner.state.instance,
+            instance=session.state.instance,
             step=step,
             base=RestorePoint(step=before, states={}),
             reason=reason,
@@ -191,15 +189,15 @@ class Strangers:
         )
 
     def _exclude(self, peer: PeerId, wrong: Wrong | None) -> None:
-        self._owner.audits.wrong.add(peer)
+        self._session.audits.wrong.add(peer)
         if wrong is not None and wrong.unproven:
-            self._owner.corrections.wrong(wrong)
+            self._corrections.wrong(wrong)
         else:  # No wrong sum has counted.
-            self._owner.corrections.use_again_later()
+            self._corrections.use_again_later()
 
     def begin(self) -> None:
         """A placement is in the log: steps after its base do not count any more."""
-        base = self._owner.state.base.step
+        base = self._session.state.base.step
         self.settle()
         self._unaudited = {peer: found for peer, found in self._unaudited.items() if found.first <= base}
         for found in self._unaudited.values():

@@ -1,0 +1,85 @@
+"""What the steps of a session with contributors share: the orders of its PNodes, the weights that they pass on, and who can reach whom."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from dcnr.ids import PeerId
+from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
+from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
+from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
+from dcnr.orchestrator.session.session import Session
+from dcnr.session.shards import shard_count, sum_bytes, trained_values
+
+
+class Collectives:
+    """See the module's docstring. Every change is followed by :meth:`send`."""
+
+    def __init__(self, session: Session, contributes: Callable[[PeerId], bool], advance: Callable[[], None]) -> None:
+        self._session, self._contributes, self._advance = session, contributes, advance
+        self.values = trained_values(session.network)
+        self.shards = shard_count(self.values, session.effects.limits.shard_values)
+        effects, recipe = session.effects, session.recipe
+        base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
+        # A line may carry two sums for each open step, and slices of both changes and complete weights.
+        send_s = (
+            base_s
+            + 2 * (1 + recipe.delay) * sum_bytes(self.values, recipe.gradient_bits or 8, recipe.microbatches) / speed
+        )
+        weights_bytes = sum(info.parameter_bytes for info in session.network.vnodes.values())
+        get_s = base_s + 2 * effects.limits.passed_at_once * weights_bytes / self.shards / speed
+        patience = OrderTimeouts(send_s=send_s, get_s=get_s, add_s=base_s)
+        self.orders = TransferOrders(effects.nodes.neighbour, lambda: effects.awake, patience)
+        self.broadcast = WeightBroadcast(self, self.orders, session.effects.limits)
+        self._reachable: dict[PeerId, bool] = {}
+        """Since the newest weights. To find it out, all other PNodes may have to be looked at."""
+
+    def begin(self) -> None:
+        """A placement begins or ends: no weights that are under way are needed any more."""
+        self.broadcast.end()
+        self.broadcast = WeightBroadcast(self, self.orders, self._session.effects.limits)
+
+    def published(self, versions: WeightVersions) -> None:
+        """The updaters or what they have published have changed."""
+        self._reachable, updaters = {}, self.updaters()
+        for weights, peers in versions.objects.items():
+            for updater in updaters:
+                if updater in peers:
+                    self.broadcast.published(updater, weights)
+        self.broadcast.keep(versions.objects)
+
+    def send(self) -> None:
+        """Send the orders that follow from what has changed."""
+        session = self._session
+        self.broadcast.advance()
+
+        def away(peer: PeerId) -> bool:
+            return session.effects.nodes.usable(peer) is None and self._contributes(peer)
+
+        for peer, message in self.orders.messages(session.id, session.epoch, away):
+            if session.effects.nodes.usable(peer) is not None:
+                session.effects.send(peer, message)
+
+    def updaters(self) -> Sequence[PeerId]:
+        return self._session.state.updaters
+
+    def storing(self) -> PeerId | None:
+        """The updater whose line carries a checkpoint, or soon will."""
+        steps, step = self._session.steps, self._session.checkpoints.step_in_flight
+        return self.updaters()[0] if steps is not None and 0 < step < steps.next_step - 1 else None
+
+    def reachable(self, peer: PeerId) -> bool:
+        if peer not in self._reachable:
+            nodes = self._session.effects.nodes
+            self._reachable[peer] = peer in nodes and nodes.reachable(peer)
+        return self._reachable[peer]
+
+    def later(self, then: Callable[[], None]) -> None:
+        """Call a function when what has failed may be tried again."""
+        session = self._session
+
+        def again() -> None:
+            then()
+            self._advance()
+
+        session.effects.after(session.effects.limits.contribution_interval_s, again)

@@ -1,0 +1,72 @@
+"""Finds a second updater for a data-parallel session that has only one, and moves the session onto both."""
+
+from __future__ import annotations
+
+from dcnr.machine import Instant
+from dcnr.model.memory import mb
+from dcnr.orchestrator.placement.problem import Problem
+from dcnr.orchestrator.placement.refusals import usable
+from dcnr.orchestrator.placement.search import updated, updating_bytes
+from dcnr.orchestrator.session.moves import Moves
+from dcnr.orchestrator.session.session import Session
+
+
+class UpdaterRecruiting:
+    """Decides whether a second updater is worth the pause of a move."""
+
+    def __init__(self, session: Session, moves: Moves) -> None:
+        self._session, self._moves = session, moves
+        self._next_attempt_at = session.effects.now
+        self._attempts = 0
+        """Number of attempts in the current placement, for exponential backoff."""
+
+    def begin(self) -> None:
+        self._attempts = 0
+
+    def describe(self) -> str:
+        """For people: what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""
+        problem, (host,) = self._moves.problem(), self._session.hosts()
+        if (second := self._moves.second_updater(updated(problem, usable(problem)[0]))) is not None:
+            return f"PNode {second[:8]} can become the second updater in a short stop, unless the session is too short for that"
+        node = self._session.effects.nodes[host]
+        needs = [
+            f"{mb(updating_bytes(problem, tuple(problem.network.vnodes)))} of free memory",
+            "the same numeric class",
+        ]
+        if node.operator:
+            needs.append("a certificate of another operator (`dcnr trust issue`)")
+        return f"a second updater needs a PNode that updates no other session, with {', '.join(needs[:-1])} and {needs[-1]}"
+
+    def start(self) -> None:
+        """Look for a second updater among the PNodes that seem to stay, if the session has long enough to go."""
+        session, effects, limits = self._session, self._session.effects, self._session.effects.limits
+        (since, first), steps, nodes = self._moves.running_since, session.steps, effects.nodes
+        if steps is None or steps.done_step <= first or effects.now < self._next_attempt_at:
+            return
+        (host,) = session.hosts()
+        # The steps up to the next one are computed before the move.
+        left_s = (effects.now - since) / (steps.done_step - first) * (steps.recipe.steps - steps.next_step)
+        cost_s = limits.move_cost_s + nodes.upload_s(host, session.peer_snapshots.size_bytes)
+        if cost_s > limits.pairing_share * left_s or steps.done_step < session.done_step():
+            return
+        long_ago = effects.now - limits.rebalance_every_s
+        steady = {p for p, node in nodes.items() if node.linked_at <= long_ago and not nodes.on_probation(p)}
+        effects.flows.start(self._recruit(self._moves.restricted_to(steady), cost_s, limits.pairing_share * left_s))
+
+    async def _recruit(self, problem: Problem, cost_s: float, most_s: float) -> None:
+        """The session is expected to stop for ``cost_s``, and may do so for ``most_s``."""
+        session, effects, instance = self._session, self._session.effects, self._session.state.instance
+        second = self._moves.second_updater(await self._moves.planned(problem)) if len(problem.candidates) > 1 else None
+        if second is None or not session.running or session.state.instance != instance or session.checkpoints.wanted:
+            return
+        # The time doubles with every attempt that was given up.
+        cost_s *= 2**self._attempts
+        self._attempts += 1
+        self._next_attempt_at = Instant(effects.now + cost_s / effects.limits.pairing_share)
+        # Speeds are inexact, and contributors may still be getting weights from the host.
+        session.peer_snapshots.heir, session.peer_snapshots.stop_s = (
+            second,
+            min(most_s, 2 * cost_s) + effects.limits.move_patience_s,
+        )
+        effects.emit("second_updater", session.id, {"peer": second})
+        self._moves.drain()

@@ -1,0 +1,63 @@
+"""Moves a running pipeline to a faster placement, or to one in which more stages have a twin."""
+
+from __future__ import annotations
+
+from dcnr.orchestrator.placement.cost import predicted
+from dcnr.orchestrator.placement.problem import Problem
+from dcnr.orchestrator.session.moves import Moves
+from dcnr.orchestrator.session.session import Session
+
+
+class Rebalancing:
+    """Decides whether a better pipeline placement is worth the pause of a move."""
+
+    def __init__(self, session: Session, moves: Moves) -> None:
+        self._session, self._moves = session, moves
+        self._weighed: Problem | None = None
+        """The placement problem that was examined last. It is not solved again."""
+
+    def start(self) -> None:
+        if (problem := self._moves.problem()) != self._weighed:
+            self._session.effects.flows.start(self._rebalance(problem))
+
+    async def _rebalance(self, problem: Problem) -> None:
+        """Move only if the predicted gain, at the measured speed, is much larger than the cost of a move, or if parts that only one PNode
+        computes can get a second one."""
+        session, effects = self._session, self._session.effects
+        answer = await self._moves.planned(problem)
+        steps, state, limits = session.steps, session.state, effects.limits
+        classes = {c.peer: c.numeric_class for c in problem.candidates}
+        now = {v: spot.peer for v, spot in state.placement.items()}
+        if isinstance(answer, str) or steps is None or not session.running:
+            return
+        if {spot.numeric_class for spot in state.placement.values()} != {classes[p] for p in answer.spots.values()}:
+            return  # Another numeric class would cost exactness.
+        since, first = self._moves.running_since
+        done = steps.done_step - first
+        if done < limits.rebalance_steps or steps.done_step < session.done_step():
+            return  # Its speed is not known yet, or it computes steps again.
+        self._weighed = problem
+        alone = set(now.values()) - state.twins.keys() if answer.standbys else set()
+        if alone:
+            effects.emit("pairing", session.id, {"peers": sorted(alone)})
+            self._moves.drain()
+            return
+        if not set(now.values()) <= set(classes):
+            return
+        before_s = max(stage.seconds for stage in predicted(problem, now).values())
+        after_s = max((stage.seconds for stage in answer.stages.values()), default=before_s)
+        step_s = (effects.now - since) / done
+        gain_s = (1.0 - after_s / before_s) * step_s * (steps.recipe.steps - steps.next_step) if before_s > 0 else 0.0
+        # At most, the host with the slowest line sends all states.
+        speeds = [effects.nodes.upload_speed(peer).bytes_per_s for peer in session.hosts()]
+        sending_s = max((session.peer_snapshots.size_bytes / speed for speed in speeds if speed), default=0.0)
+        cost_s = limits.move_cost_s + sending_s
+        if after_s > limits.rebalance_share * before_s or gain_s < limits.rebalance_factor * cost_s:
+            return
+        session.peer_snapshots.stop_s = limits.move_patience_s + 2 * sending_s  # Speeds are inexact.
+        effects.emit(
+            "rebalancing",
+            session.id,
+            {"gain_s": round(gain_s, 3), "cost_s": round(cost_s, 3), "stage_s": [before_s, after_s]},
+        )
+        self._moves.drain()

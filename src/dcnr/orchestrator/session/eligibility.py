@@ -1,0 +1,27 @@
+"""Reasons why a PNode cannot take part in a session, under either strategy."""
+
+from __future__ import annotations
+
+from dcnr.membership.roster import Node
+from dcnr.model.compatibility import announced
+from dcnr.orchestrator.placement.problem import own_optimizers
+from dcnr.orchestrator.session.session import Session
+from dcnr.session.recipe import PORTABLE, RELEASES
+from dcnr.session.release import release_in
+
+EXCLUDED = "its results for this session were wrong, or it has held up steps"
+"""The reason that a volunteer reads when a session has excluded the PNode."""
+
+
+def missing_software(session: Session, node: Node) -> str:
+    """What the installation of a PNode lacks for any part in a session; '' = nothing."""
+    offered = node.capabilities
+    types = announced(offered.catalogue, offered.node_types)
+    if types and not session.node_types <= types:
+        return "it does not know all node types of the model: upgrade DCNR, or install the package that has them"
+    missing = set(session.recipe.needs(own_optimizers(session.network))) - set(offered.features)
+    if missing == {PORTABLE}:
+        return "the session needs the portable kernels (dcnr pnode --portable)"
+    if missing or (release_in(session.record.init) and RELEASES not in offered.features):
+        return "its version is too old for this session: upgrade DCNR"
+    return ""

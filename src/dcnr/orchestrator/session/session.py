@@ -1,0 +1,267 @@
+"""The state and services of one training session that all of its controllers share."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from dcnr.flow import Flows
+from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, VNodeId
+from dcnr.model.compatibility import required
+from dcnr.model.network import Network
+from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.evaluation_schedule import EvaluationSchedule, OnEvaluated
+from dcnr.orchestrator.placement.problem import Placement
+from dcnr.orchestrator.session.history import History
+from dcnr.orchestrator.session.phase import ENDED, Phase
+from dcnr.orchestrator.session.recovery import RecoveryTimer
+from dcnr.orchestrator.session.strategy import Strategy
+from dcnr.orchestrator.session.takeover import Takeover
+from dcnr.orchestrator.session_log import SessionLog
+from dcnr.orchestrator.steps.batches import Batches
+from dcnr.orchestrator.steps.checkpoints import Checkpoints
+from dcnr.orchestrator.steps.commits import Commits
+from dcnr.orchestrator.steps.hosting import Hosting
+from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
+from dcnr.orchestrator.steps.step import StepMachine
+from dcnr.orchestrator.steps.targets import Targets
+from dcnr.protocol import messages as m
+from dcnr.session import events
+from dcnr.session.log import Base, Kind, SessionState, extended
+from dcnr.session.recipe import Recipe
+from dcnr.session.record import Record
+
+
+class Session(ABC):
+    """A training session as its controllers (placing, moves, failures, the strategies) see it: log, phase, steps and snapshots.
+
+    It does not know the controllers: each is given the few others that it calls. :class:`~dcnr.orchestrator.session.owner.Owner`
+    connects them and implements the abstract methods.
+    """
+
+    audits: Audits
+    """Audits of pipeline stages, which may outlast their placement, and the PNodes that the session has excluded."""
+    pipeline: Strategy
+    data_parallel: Strategy
+
+    def __init__(
+        self,
+        effects: Effects,
+        id: SessionId,
+        record: Record,
+        network: Network,
+        state: SessionState,
+        targets: Targets,
+        evaluate: Callable[[Base, int, OnEvaluated], None],
+    ) -> None:
+        self.effects, self.id, self.record = effects, id, record
+        self.written = network
+        """The model as in its file. ``network`` is the model as rewritten for training."""
+        self.network = record.computed(network)
+        self.node_types = required((network, self.network), record.catalogue, record.node_types)
+        """Fingerprints of the node types that a PNode needs for this model."""
+        self.phase = Phase.STARTING
+        """The session's phase at this orchestrator. Only :meth:`become` changes it."""
+        self.reason = ""
+        self.steps: StepMachine | None = None
+        self.times: dict[int, m.SegmentTime] = {}
+        """Measured seconds per segment in the newest placement. They outlive ``steps``."""
+        self.ticketed = False
+        """Whether tickets were sent for the newest placement. Answers to older tickets are ignored."""
+        self.takeover: Takeover | None = None
+        self.flows = Flows(beside=effects.flows)
+        """The flow that acquires or places the session; at most one runs at a time."""
+        self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
+        self.commits = commits = Commits(
+            effects=effects,
+            log=log,
+            id=id,
+            network=self.network,
+            init=record.init,
+            emit=self.emit,
+            active=lambda: self.active,
+        )
+        self.checkpoints = Checkpoints(effects=effects, log=log, id=id, commits=commits, training=self)
+        self.peer_snapshots = PeerSnapshots(
+            effects=effects,
+            log=log,
+            id=id,
+            network=self.network,
+            commits=commits,
+            checkpoints=self.checkpoints,
+            training=self,
+        )
+        self.hosting = Hosting(
+            effects=effects,
+            log=log,
+            id=id,
+            written=network,
+            commits=commits,
+            peer_snapshots=self.peer_snapshots,
+            session=self,
+        )
+        self.batches = Batches(self.network, record, targets)
+        self.evaluations = EvaluationSchedule(
+            recipe=lambda: self.recipe, compute=evaluate, emit=self.emit, over=self.finish_if_done
+        )
+        self.history = History(effects, id, log, commits, self.batches, self.evaluations, lambda: self.recipe)
+        self.recovery = RecoveryTimer(effects, self.emit)
+
+    # --- the strategy ---------------------------------------------------------------------------------------
+
+    def strategy_of(self, placement: SessionState | Placement) -> Strategy:
+        """The strategy that trains on a placement. The placement search decides it: data-parallel training needs quantized gradients and a
+        PNode that holds the whole model."""
+        return self.data_parallel if placement.data_parallel else self.pipeline
+
+    @property
+    def strategy(self) -> Strategy:
+        """The strategy of the newest placement in the log."""
+        return self.strategy_of(self.log.state)
+
+    @property
+    def strategies(self) -> tuple[Strategy, ...]:
+        return self.data_parallel, self.pipeline
+
+    def advance(self) -> None:
+        """Start all training work that can start now."""
+        self.strategy.advance()
+
+    # --- state ----------------------------------------------------------------------------------------------
+
+    @property
+    def state(self) -> SessionState:
+        return self.log.state
+
+    @property
+    def recipe(self) -> Recipe:
+        """The recipe in the record, with the steps that were added later."""
+        return extended(self.record.recipe, self.state.extensions)
+
+    def extended(self) -> Record:
+        """The record as PNodes get it: without the session's name, and with the steps that were added later."""
+        return replace(self.record.unnamed(), recipe=self.recipe)
+
+    @property
+    def epoch(self) -> Epoch:
+        return self.state.epoch
+
+    @property
+    def running(self) -> bool:
+        return self.phase is Phase.RUNNING
+
+    @property
+    def active(self) -> bool:
+        """Whether the session has not ended and this orchestrator owns it."""
+        return self.phase not in ENDED and self.phase is not Phase.FOLLOWED
+
+    def become(self, phase: Phase) -> None:
+        """Change the session's phase. :data:`~dcnr.orchestrator.session.phase.CHANGES` lists the allowed transitions."""
+        before, self.phase = self.phase, phase
+        if phase is not before:
+            self.effects.on_phase(self.id, before, phase)
+
+    def hosts(self) -> dict[PeerId, Incarnation]:
+        """The PNodes that host VNodes in the current placement."""
+        return {s.peer: s.incarnation for s in self.state.placement.values()}
+
+    def participants(self) -> dict[PeerId, Incarnation]:
+        """The hosts of the current placement and their standbys."""
+        return self.hosts() | {s.peer: s.incarnation for s in self.state.standbys.values()}
+
+    def has(self, peer: PeerId, vnode: VNodeId) -> bool:
+        """Whether a PNode hosts a VNode. Only its host may report about it."""
+        spot = self.state.placement.get(vnode)
+        return spot is not None and spot.peer == peer
+
+    def done_step(self) -> int:
+        """The newest step that was reported to clients as done."""
+        return self.history.done_step
+
+    def emit(self, event: events.SessionEvent) -> None:
+        self.effects.emit(event.kind, self.id, event.data())
+
+    # --- steps ----------------------------------------------------------------------------------------------
+
+    def begin_steps(self, base_step: int) -> StepMachine:
+        """Start to track the steps after ``base_step`` on the current placement."""
+        self.steps = StepMachine(
+            network=self.network,
+            segments=self.network.segments({v: str(peer) for v, peer in self.state.spots().items()}),
+            recipe=self.recipe,
+            base_step=base_step,
+            window=self.state.window,
+            twins=self.state.twins,
+            counts=self.strategy.is_confirmed,
+            audited=self.strategy.completes_non_finite,
+        )
+        self.times = self.steps.times
+        return self.steps
+
+    def may_begin(self, step: int) -> bool:
+        """Whether a step may begin. If a snapshot is due after it, all hosts must have acknowledged that first."""
+        # Request the state once: as a peer snapshot or as a checkpoint.
+        if self.peer_snapshots.step_in_flight != step and not self.checkpoints.gate(step):
+            return False
+        return self.peer_snapshots.gate(step)
+
+    def step_done(self, step: int, loss: float, scale: float, metrics: Mapping[str, float]) -> None:
+        """Record a finished step for the next checkpoint and for clients. ``scale`` is its gradient clipping factor."""
+        self.commits.step_known(step, loss, scale)
+        self.strategy.count_flops()
+        self.history.add(step, loss, scale, metrics)
+
+    # --- interruptions --------------------------------------------------------------------------------------
+
+    def interrupt(self) -> None:
+        """Abort the placement or takeover that is in progress."""
+        self.flows.stop()
+        self.ticketed, self.takeover = False, None
+
+    def suspend(self, step: int, reason: str) -> None:
+        """End the session at its newest checkpoint, so that it can be resumed. ``reason`` refers to ``step``."""
+        self.effects.flows.start(self._suspend(step, reason))
+
+    async def _suspend(self, step: int, reason: str) -> None:
+        self.become(Phase.SUSPENDING)
+        await self.log.written(
+            Kind.SUSPEND, lambda index: {"step": step, "reason": reason, **self.evaluations.logged()}
+        )
+        self.end(Phase.SUSPENDED, reason)
+        self.emit(events.Suspended(step=self.state.newest().step, reason=reason))
+
+    def end(self, phase: Phase, reason: str) -> None:
+        """Release every PNode, so that nothing of the session keeps running."""
+        for strategy in self.strategies:
+            strategy.release()
+        self._leave(phase, reason)
+        self.hosting.end(finished=phase is Phase.FINISHED)
+
+    def _leave(self, phase: Phase, reason: str) -> None:
+        """Stop commanding the session."""
+        self.become(phase)
+        self.reason = reason
+        self.interrupt()
+        self.steps = None
+        self.checkpoints.end()
+        self.peer_snapshots.end()
+        self.audits.end()
+        self.recovery.end()
+        for strategy in self.strategies:
+            strategy.leave()
+        self.hosting.leave()
+        self.effects.nodes.release(self.id)
+
+    @abstractmethod
+    def _step_down(self, reason: str) -> None:
+        """Give up the session, because another orchestrator has written to its log."""
+
+    @abstractmethod
+    def place_if_needed(self) -> None:
+        """Continue a rollback, suspension or move that was waiting for a snapshot."""
+
+    @abstractmethod
+    def finish_if_done(self) -> None:
+        """Finish the session if its last step is stored, evaluated and audited."""

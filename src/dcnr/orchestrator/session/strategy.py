@@ -1,0 +1,147 @@
+"""The interface between a session and its two training strategies: pipeline-parallel (:mod:`dcnr.orchestrator.pipeline.strategy`) and
+data-parallel (:mod:`dcnr.orchestrator.data_parallel.strategy`)."""
+
+# A hook with an empty body concerns only one of the strategies.
+# ruff: noqa: B027
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import ClassVar
+
+from dcnr.ids import PeerId
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.session.takeover import Adoption, HostProgress
+from dcnr.orchestrator.steps.step import StepMachine
+from dcnr.protocol import messages as m
+
+
+class Strategy(ABC):
+    """A way to compute the training steps of a session. Placement, checkpoints, rollbacks and takeovers are common to all strategies."""
+
+    exclusive: ClassVar[bool] = False
+    """Whether a PNode can host only one session of this strategy at a time."""
+    uses_groups: ClassVar[bool] = False
+    """Whether the machines of a PNode's group compute too, not only its leader."""
+    long_steps: ClassVar[bool] = False
+    """Whether one step may take longer than a session is allowed to pause for a move."""
+    transient_failures: ClassVar[tuple[str, ...]] = ()
+    """Causes of ``TaskFailed`` that lead to a rollback without counting as a failure of the step."""
+
+    # --- called on every strategy, because each new placement may switch to another one -----------------------
+
+    @abstractmethod
+    def begin(self) -> None:
+        """Discard the work in progress: a new placement is in the log."""
+
+    def release(self) -> None:
+        """Release the PNodes that are used outside the placement: the session waits, has ended, or uses another strategy."""
+
+    @abstractmethod
+    def leave(self) -> None:
+        """Forget the work in progress: this orchestrator no longer commands the session."""
+
+    def peer_lost(self, peer: PeerId) -> None:
+        """Handle the loss of any PNode, before the session decides whether it must roll back."""
+
+    def link_up(self, peer: PeerId) -> None:
+        """Resend to any PNode the messages that its previous link may have lost."""
+
+    def keeps(self, step: int) -> bool:
+        """Whether the checkpoint of ``step`` must be kept, because later results have not been audited."""
+        return False
+
+    def blames_unaudited(self, step: int) -> bool:
+        """Handle a non-finite step by recomputing the unaudited results before it. Returns whether there are any."""
+        return False
+
+    # --- called on the current strategy: steps ---------------------------------------------------------------
+
+    @abstractmethod
+    def numeric_class(self, capabilities: m.Capabilities) -> str:
+        """The numeric class in which a PNode computes under this strategy."""
+
+    def ticket(self, common: m.Tickets) -> m.Tickets:
+        """Complete a host's ticket with the fields of this strategy."""
+        return common
+
+    @abstractmethod
+    def advance(self) -> None:
+        """Start all work that can start now."""
+
+    @abstractmethod
+    def handle(self, peer: PeerId, message: m.Message) -> None:
+        """Handle a message that only one strategy uses, and ignore those of the other."""
+
+    @abstractmethod
+    def intercepts(self, peer: PeerId, report: m.Message) -> bool:
+        """Handle a host's report that standbys or audits deal with. Returns whether it is such a report."""
+
+    def record(self, steps: StepMachine, peer: PeerId, report: m.Message) -> None:
+        """Enter a host's progress report into ``steps``."""
+
+    @property
+    @abstractmethod
+    def completes_non_finite(self) -> bool:
+        """Whether hosts complete a step whose gradients are not finite."""
+
+    def is_confirmed(self, step: int) -> bool:
+        """Whether all redundant computations of a step agree."""
+        return True
+
+    def count_flops(self) -> None:
+        """Credit the hosts with the work of one finished step."""
+
+    # --- called on the current strategy: PNodes --------------------------------------------------------------
+
+    @abstractmethod
+    def fail_over(self, peer: PeerId, reason: str) -> bool:
+        """Handle the loss of a host or standby without the usual recovery. Returns whether that was possible."""
+
+    @abstractmethod
+    def heartbeat(self, peer: PeerId) -> None:
+        """Check for hosts and standbys that leave or lag, after a heartbeat of ``peer``."""
+
+    @abstractmethod
+    def improve_placement(self) -> None:
+        """Start a move if a better placement is worth its pause."""
+
+    def repeat_to(self, host: PeerId) -> None:
+        """Resend to a host of the running session the step commands that its previous link may have lost."""
+
+    @abstractmethod
+    def was_replaced(self, peer: PeerId) -> bool:
+        """Whether the current placement goes on without a PNode that may hold one of its tickets."""
+
+    def invite(self, peer: PeerId) -> None:
+        """Offer work outside the placement to a PNode that has become usable."""
+
+    def uses(self, peer: PeerId) -> bool:
+        """Whether a PNode was invited to work outside the placement."""
+        return False
+
+    def describe(self, peer: PeerId) -> m.ContributorState | None:
+        """The status of a PNode as a contributor, for users. ``None`` = the strategy has no contributors, or the PNode is gone."""
+        return None
+
+    def computes(self, peer: PeerId) -> bool:
+        """Whether a PNode has accepted work outside the placement."""
+        return False
+
+    @abstractmethod
+    def why_unused(self, peer: PeerId, node: Node) -> str:
+        """The reason why a PNode outside the placement does not compute, for its volunteer; '' = it does."""
+
+    # --- called on the current strategy: takeover ------------------------------------------------------------
+
+    @abstractmethod
+    async def take_over(self) -> Adoption | None:
+        """Ask the hosts to accept this orchestrator as their owner. Returns their answers; ``None`` = too few have accepted."""
+
+    @abstractmethod
+    def progress(self, adoption: Adoption, steps: StepMachine) -> HostProgress | None:
+        """The progress that follows from the hosts' answers. ``None`` = it is incomplete, so the session must roll back."""
+
+    @abstractmethod
+    def resume(self, adoption: Adoption, done_step: int) -> None:
+        """Continue training after a takeover, once the hosts' reports have been replayed."""

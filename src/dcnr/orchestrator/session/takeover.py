@@ -1,0 +1,154 @@
+"""Acquires a session. If it runs, its hosts continue, and their reports tell the new owner where it stands.
+
+A change of the owner loses no results: hosts keep every report that a new owner may need, send them again, and then send
+what the reports do not contain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+
+from dcnr.flow import Asked, Flows
+from dcnr.ids import Incarnation, Instance, PeerId, SessionId
+from dcnr.machine import Instant
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.session_log import SessionLog
+from dcnr.protocol import messages as m
+
+
+@dataclass(slots=True, kw_only=True)
+class Adoption:
+    """The hosts that were asked, and their answers. ``until``: hosts without an answer by then count as lost."""
+
+    waiting: set[PeerId]
+    until: Instant
+    answers: dict[PeerId, m.Adopted] = field(default_factory=dict)
+    reports: list[tuple[PeerId, m.Message]] = field(default_factory=list)
+    """Reports in the order of arrival, each at least once."""
+
+    def snapshot_at(self, stateful: Collection[PeerId]) -> int:
+        """The step of the snapshot that all hosts with parameters plan or have stored; 0 = there is none."""
+        planned = {self.answers[peer].snapshot_at for peer in stateful}
+        return planned.pop() if len(planned) == 1 else 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostProgress:
+    """The common state of the hosts."""
+
+    done_step: int
+    """Reports of all later steps have been repeated."""
+    last_opened: tuple[int, int] | None
+    """The last open (step, microbatch); all before it were opened too."""
+    losses: Mapping[int, float]
+    """Losses of the steps since the newest commit, up to ``done_step``."""
+    scales: Mapping[int, float]
+
+
+class Takeover:
+    """Asks the hosts of a session to accept its new owner. After a start of this orchestrator, hosts get some time to reconnect."""
+
+    def __init__(
+        self,
+        effects: Effects,
+        log: SessionLog,
+        id: SessionId,
+        hosts: Mapping[PeerId, Incarnation],
+        shelf_token: str = "",
+    ) -> None:
+        patience_s = max(effects.limits.red_after_s, effects.started_at + effects.limits.recover_wait_s - effects.now)
+        self.adoption = Adoption(waiting=set(hosts), until=Instant(effects.now + patience_s))
+        self._effects, self._log, self._id, self._hosts, self._shelf_token = effects, log, id, hosts, shelf_token
+        self._one_is_enough = log.state.two_updaters
+        self._then: Callable[[bool], None] = lambda accepted: None
+
+    async def accepted(self, flows: Flows) -> bool:
+        """Whether all hosts have accepted; false as soon as one is gone or has not answered in time. ``flows``: where to repeat the
+        question. Of two updaters, one is enough."""
+
+        def ask(then: Callable[[bool], None]) -> None:
+            self._then = then
+            flows.start(self._ask())
+            self._notice_loss()
+
+        return await Asked[bool](ask)
+
+    async def _ask(self) -> None:
+        """Repeat the question to hosts without an answer."""
+        while waiting := sorted(self.adoption.waiting):
+            if self._effects.now >= self.adoption.until:
+                self._effects.emit("not_adopted", self._id, {"peers": waiting})
+                self._end(self._one_is_enough and bool(self.adoption.answers))
+                return
+            for peer in waiting:
+                self._send(peer)
+            await self._effects.pause(self._effects.limits.resend_after_s)
+
+    def _end(self, accepted: bool) -> None:
+        then, self._then = self._then, lambda accepted: None
+        self.adoption.waiting.clear()
+        then(accepted)
+
+    def goes_on_without(self, peer: PeerId) -> bool:
+        """A PNode is lost. Returns whether it is one of two updaters, so that the other one is asked alone."""
+        if not self._one_is_enough or peer not in self._hosts:
+            return False
+        self.adoption.waiting.discard(peer)
+        self.adoption.answers.pop(peer, None)
+        if not self.adoption.waiting:
+            self._end(bool(self.adoption.answers))
+        return True
+
+    def _send(self, peer: PeerId) -> None:
+        node = self._effects.nodes.usable(peer)
+        if node is not None and node.descriptor.incarnation == self._hosts[peer]:
+            message = m.Adopt(
+                session=self._id,
+                epoch=self._log.state.epoch,
+                owner=self._effects.author.peer,
+                acquire=self._log.acquired,
+                token=self._effects.token(f"objects/{self._id}/read"),
+                authority=self._log.state.authority,
+                batched=not self._log.state.twins,
+                shelf_token=self._shelf_token,
+            )
+            self._effects.send(peer, message)
+
+    def _notice_loss(self) -> None:
+        """If a host is lost and all others are back, the session cannot be taken over without a rollback."""
+        nodes = [self._effects.nodes.get(peer) for peer in self._hosts]
+        here = all(node is not None and (node.usable or node.gone) for node in nodes)
+        lost = [peer for peer, incarnation in self._hosts.items() if self._effects.nodes.is_lost(peer, incarnation)]
+        if here and not all(map(self.goes_on_without, lost)):
+            self._end(False)
+
+    def link_up(self, peer: PeerId) -> None:
+        if peer in self.adoption.waiting:
+            self._send(peer)
+            self._notice_loss()
+
+    def answered(self, peer: PeerId, message: m.Adopted) -> None:
+        adoption = self.adoption
+        if message.epoch != self._log.state.epoch or peer not in adoption.waiting:
+            return
+        if self._effects.nodes[peer].descriptor.incarnation != self._hosts[peer]:
+            return
+        adoption.waiting.discard(peer)
+        adoption.answers[peer] = message
+        if not adoption.waiting:
+            self._end(True)
+
+    def report(self, peer: PeerId, message: m.Message) -> None:
+        """Read data again that could not be read from the previous owner, when a host has accepted."""
+        unread = isinstance(message, m.TaskFailed) and message.cause in ("data", "state")
+        if not (unread and peer in self.adoption.waiting):
+            self.adoption.reports.append((peer, message))
+
+
+def untouched(adoption: Adoption, instance: Instance, base_step: int) -> bool:
+    """Whether no host with a ticket has started, so that the others may still get theirs. A host with reports or with a planned
+    snapshot has started; then the others have been released."""
+    here = [a for a in adoption.answers.values() if a.instance == instance]
+    begun = any(a.open_microbatches or a.snapshot_at or any(v != base_step for _, v in a.versions) for a in here)
+    return not begun and not adoption.reports
