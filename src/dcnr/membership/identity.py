@@ -105,5 +105,5 @@ def _texts(value: Any) -> tuple[str, ...]:
 
 def _count(value: Any) -> int:
     if type(value) is not int or not 0 <= value < 2**63:
-        raise ValueError(f"expected a whole number from 0 to 2^63, found {value!r}")
+        raise ValueError(f"expected an integer from 0 to 2^63, found {value!r}")
     return value

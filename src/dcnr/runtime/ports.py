@@ -18,11 +18,9 @@ class TensorBackend(Protocol):
 
     def empty(self, shape: tuple[int, ...], dtype: str) -> Any:
         """A fresh, aligned, contiguous, uninitialised tensor."""
-        ...
 
     def view(self, tensor: Any) -> memoryview:
         """The tensor's bytes, writable and without a copy; little endian, row-major."""
-        ...
 
 
 class TensorTable(Protocol):
@@ -34,15 +32,12 @@ class TensorTable(Protocol):
 
     def get(self, handle: Handle) -> Any:
         """Returns the value of a handle. Raises ``KeyError`` for a released one, which is a bug."""
-        ...
 
     def hold(self, handle: Handle) -> None:
         """Increment the reference count of a value."""
-        ...
 
     def release(self, handle: Handle) -> None:
         """Release a reference. The value is dropped with the last one."""
-        ...
 
 
 class LinkEvents(Protocol):
@@ -57,7 +52,6 @@ class LinkEvents(Protocol):
     def check_frame(self, peer: PeerId, frame: TensorFrame) -> str | None:
         """Check a tensor frame's header (handle 0) before its bytes are kept. A returned reason refuses the bytes; the frame is then passed
         to :meth:`received` with handle 0, so that the state machine can answer it."""
-        ...
 
 
 class Links(Protocol):
@@ -65,7 +59,6 @@ class Links(Protocol):
 
     def send(self, peer: PeerId, message: Message) -> None:
         """Queue a message. Control messages overtake tensor chunks. Without a link the message is dropped."""
-        ...
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None: ...
 
@@ -73,13 +66,11 @@ class Links(Protocol):
 
     async def stop(self) -> None:
         """Send queued control frames for a short time, then close all links and the server."""
-        ...
 
 
 class RefusalProbe(Protocol):
     async def __call__(self, addresses: tuple[str, ...], hostname: str) -> bool:
         """Whether ``hostname`` is this machine and refuses connections at each of ``addresses``: no program listens there."""
-        ...
 
 
 class Executor(Protocol):
@@ -111,13 +102,11 @@ class ObjectTransfer(Protocol):
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
         """Download an object and check its sha256. ``address``: of another PNode, which is only retried after progress."""
-        ...
 
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
         """Upload an object. ``address``: of another PNode, which is only retried after progress."""
-        ...
 
 
 class Home(Protocol):
@@ -128,21 +117,17 @@ class Home(Protocol):
 
     def persist(self, key: str, data: bytes) -> None:
         """Write a small file in the home atomically and durably."""
-        ...
 
     def load(self, key: str) -> bytes | None: ...
 
     def keep_snapshot(self, session: SessionId, sha256: Sha256, data: Content) -> None:
         """Write a snapshot atomically, without fsync."""
-        ...
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
         """Read a snapshot; ``None`` if it is missing or its hash is wrong (then it is deleted)."""
-        ...
 
     def open_snapshot(self, session: SessionId, sha256: Sha256) -> OpenFile | None:
         """Open a snapshot to send it; ``None`` if it is missing. The receiver checks its hash."""
-        ...
 
     def discard_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None: ...
 
@@ -151,43 +136,34 @@ class Home(Protocol):
 
     def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> AbstractContextManager[BinaryIO]:
         """Yield a file for a peer snapshot (the state of another PNode), which is kept if the block ends without an exception."""
-        ...
 
     def peer_snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
 
     def discard_peer_snapshots(self, session: SessionId, keep: frozenset[Sha256]) -> None:
         """Delete the session's peer snapshots, except those in ``keep``."""
-        ...
 
     def retain(self, session: SessionId, step: int, sha256: Sha256, data: memoryview) -> None:
         """Write a received tensor for an auditor, without fsync. It is dropped if the session's quota is used up."""
-        ...
 
     def retained(self, session: SessionId, sha256: Sha256) -> bytes | None: ...
 
     def settle(self, session: SessionId, step: int | None) -> None:
         """Delete the retained tensors of the steps up to this one; ``None`` = all."""
-        ...
 
     def scan(self) -> HomeScanned:
         """List what the home holds for sessions and models. Raises nothing."""
-        ...
 
     def evict(self, objects: Sequence[Sha256]) -> None:
         """Delete cached weights and shards."""
-        ...
 
     def weights(self, sha256: Sha256) -> str | None:
         """Returns the path of a cached weights file for inference; ``None`` if it is missing or its hash is wrong."""
-        ...
 
     def keep_weights(self, sha256: Sha256, data: Content) -> str:
         """Add a weights file to the cache. Returns its path."""
-        ...
 
     def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
         """Evict the least recently used weights files, except ``keep``, until the others have at most ``most_bytes``."""
-        ...
 
 
 class Objects(Protocol):
@@ -195,11 +171,9 @@ class Objects(Protocol):
 
     def read(self, session: SessionId, sha256: Sha256) -> bytes:
         """Read an object. Raises :class:`~dcnr.errors.ComputeError` if it is missing or damaged."""
-        ...
 
     def write(self, session: SessionId, data: Content) -> Sha256:
         """Write an object atomically, without fsync, under its hash. Raises ``OSError``."""
-        ...
 
 
 Parcel = tuple[str, Sequence[Any]]
@@ -211,7 +185,6 @@ class MemberCalls(Protocol):
 
     def call(self, parcel: Parcel) -> Parcel:
         """Make one RPC. Raises :class:`~dcnr.errors.ComputeError` if it fails remotely, and :class:`~dcnr.errors.Unreachable`."""
-        ...
 
     def close(self) -> None: ...
 
@@ -223,36 +196,29 @@ class Store(Protocol):
 
     async def create(self, key: str, data: bytes) -> None:
         """Create an object durably. Raises :class:`AlreadyExists` if the name exists."""
-        ...
 
     async def create_from(self, key: str, chunks: AsyncIterator[bytes], sha256: Sha256) -> None:
         """Create an object from a stream. It is not visible until all bytes have arrived and have hash ``sha256``. Raises
         :class:`CorruptObject` for a wrong hash, and the exceptions of ``chunks``; then nothing is stored."""
-        ...
 
     async def size(self, key: str) -> int:
         """Returns the size of an object in bytes."""
-        ...
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes: ...
 
     async def sha256(self, key: str) -> Sha256:
         """Read an object again, piece by piece, and return its hash."""
-        ...
 
     async def signed_get(self, key: str, valid_s: float) -> str | None:
         """Returns a presigned URL with which anybody can GET the object for ``valid_s``; ``None`` if the store has no such URLs."""
-        ...
 
     async def put_hint(self, key: str, data: bytes) -> None:
         """Write or overwrite an object without the guarantees of :meth:`create`. Only for leases and other advisory data."""
-        ...
 
     async def delete(self, key: str) -> None: ...
 
     async def list(self, prefix: str) -> list[str]:
         """List the keys with a prefix, ascending. New keys may be missing."""
-        ...
 
 
 class ClientCalls(Protocol):
@@ -260,7 +226,6 @@ class ClientCalls(Protocol):
 
     async def call(self, message: Message, *, local: bool = False) -> Message:
         """Pass a unary call to the state machine and return its reply. ``local``: the call came from a loopback address."""
-        ...
 
     def stream(self, message: Message) -> AsyncIterator[Message]: ...
 
@@ -281,16 +246,13 @@ class ObjectService(Protocol):
     async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
         """Returns the size of an object in bytes, and its chunks from ``start``. ``key``: as in the store, of a session's object or a
         shard. Raises :class:`CorruptObject` after the last chunk if the hash is wrong; with a ``start``, only the reader can check it."""
-        ...
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
         """Size in bytes and a short-lived URL of an object; ``None`` if the store has no such URLs."""
-        ...
 
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
         """Store an object. Refuses bytes whose hash is not the sha256 in ``key``. Succeeds if the object already exists; then ``chunks``
         may not be read to the end."""
-        ...
 
 
 class InferenceService(Protocol):
@@ -300,7 +262,6 @@ class InferenceService(Protocol):
         self, effect: Serve, transfer: ObjectTransfer, links: Links, post: Callable[[Event], None]
     ) -> Coroutine[Any, Any, None]:
         """Serves a model until it is stopped or fails. It can be stopped before the returned coroutine has started."""
-        ...
 
     def permit(self, serving: str, tokens: tuple[str, ...], read: str = "") -> None: ...
 
@@ -316,11 +277,9 @@ class InferenceService(Protocol):
         Raises :class:`~dcnr.errors.Unavailable` if the model is not served here, :class:`~dcnr.errors.Refused` for a wrong token,
         :class:`~dcnr.errors.UsageError` for an invalid request, and :class:`~dcnr.errors.NoCapacity`.
         """
-        ...
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
         """This PNode's signed receipt for a response; ``None`` = it has no key, or does not serve the model any more."""
-        ...
 
 
 class DataService(ObjectService, Protocol):
@@ -330,11 +289,9 @@ class DataService(ObjectService, Protocol):
 
     async def create_dataset(self, manifest: bytes) -> str:
         """Register a dataset whose shards have been uploaded. Returns its id (sha256 of ``manifest``)."""
-        ...
 
     async def get_dataset(self, name: str) -> tuple[str, bytes]:
         """Find a dataset by id, unique prefix of an id, or name (then the newest). Returns id and manifest."""
-        ...
 
     async def list_datasets(self) -> list[tuple[str, bytes]]: ...
 
@@ -342,7 +299,6 @@ class DataService(ObjectService, Protocol):
 
     async def get_evidence(self, name: str) -> bytes:
         """Find the evidence of a wrong result by its id, or a unique prefix. Returns the signed description."""
-        ...
 
 
 class Tables(Protocol):
@@ -351,12 +307,10 @@ class Tables(Protocol):
     async def shard(self, manifest: Manifest, sha256: Sha256, start: int, length: int | None) -> bytes:
         """Read a byte range of a shard whose hash was checked; ``length`` ``None`` = to its end. Raises :class:`~dcnr.errors.CorruptObject`
         if the file has changed, :class:`~dcnr.errors.Refused` if it may not be read, :class:`~dcnr.errors.StoreUnavailable` if not now."""
-        ...
 
     async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
         """Test-read as many rows of these columns as a client can wait for. Raises :class:`~dcnr.errors.InvalidData` if a column does not
         match the manifest, and the errors of :meth:`shard`."""
-        ...
 
 
 class EventSink(Protocol):

@@ -152,11 +152,7 @@ class HomeFolder:
 
     def keep_snapshot(self, session: SessionId, sha256: Sha256, data: Content) -> None:
         """Write a state without fsync. Readers check the hash, and the store or another PNode also has the state."""
-        path = _object(self._folder(session), sha256)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with replacing(path) as file:
-            for piece in pieces(data):
-                file.write(piece)
+        _write(_object(self._folder(session), sha256), data)
 
     def snapshot(self, session: SessionId, sha256: Sha256) -> bytes | None:
         return self._read(self._folder(session), sha256)
@@ -173,11 +169,11 @@ class HomeFolder:
     def delete(self, session: SessionId, objects: Sequence[Sha256], own: bool) -> None:
         for folder in (self._folder(session),) if own else (self._folder(session), self._peer_folder(session)):
             for sha256 in objects:
-                (folder / f"{_safe_name(sha256)}.safetensors").unlink(missing_ok=True)
+                _object(folder, sha256).unlink(missing_ok=True)
 
     @contextmanager
     def write_peer_snapshot(self, session: SessionId, sha256: Sha256) -> Iterator[BinaryIO]:
-        path = self._peer_folder(session) / f"{_safe_name(sha256)}.safetensors"
+        path = _object(self._peer_folder(session), sha256)
         path.parent.mkdir(parents=True, exist_ok=True)
         with replacing(path) as file:
             yield file
@@ -229,10 +225,7 @@ class HomeFolder:
 
     def keep_weights(self, sha256: Sha256, data: Content) -> str:
         path = _object(self.path / "serving", sha256)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with replacing(path) as file:
-            for piece in pieces(data):
-                file.write(piece)
+        _write(path, data)
         return str(path)
 
     def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
@@ -317,10 +310,7 @@ class HomeObjects:
             digest.update(piece)
         path = _object(self._home / "snapshots" / _safe_name(session), digest.hexdigest())
         if not path.exists():
-            path.parent.mkdir(parents=True, exist_ok=True)
-            with replacing(path) as file:
-                for piece in pieces(data):
-                    file.write(piece)
+            _write(path, data)
         return Sha256(digest.hexdigest())
 
 
@@ -337,6 +327,13 @@ def community_of(home: Path) -> SavedCommunity | None:
 
 def _object(folder: Path, sha256: str) -> Path:
     return folder / f"{_safe_name(sha256)}.safetensors"
+
+
+def _write(path: Path, data: Content) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with replacing(path) as file:
+        for piece in pieces(data):
+            file.write(piece)
 
 
 def _discard(folder: Path, keep: frozenset[Sha256]) -> None:

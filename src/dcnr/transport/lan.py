@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import logging
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import UsageError
 from dcnr.membership.invite import Invite
+from dcnr.membership.reachability import is_ip, join_address
 from dcnr.trust.charter import NAME_BYTES
 
 logger = logging.getLogger(__name__)
@@ -34,7 +34,7 @@ async def announced(
 ) -> AsyncIterator[None]:
     """Announce a community while the block runs; does nothing without the library or an IP address. ``addresses``: this orchestrator's, as
     ``HOST:PORT``. ``interfaces``: addresses of the interfaces to use; () = all."""
-    hosts = {host: int(port) for host, port in map(_split, addresses) if _is_address(host)}
+    hosts = {host: int(port) for host, port in map(_split, addresses) if is_ip(host)}
     shortened = name.encode()[:NAME_BYTES].decode(errors="ignore")  # Older communities may have longer names.
     try:
         from zeroconf import InterfaceChoice, NonUniqueNameException, ServiceInfo
@@ -94,7 +94,7 @@ async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Announce
                 for key, value in info.properties.items()
             }
             community = properties.get("community", "")
-            addresses = tuple(f"[{a}]:{info.port}" if ":" in a else f"{a}:{info.port}" for a in info.parsed_addresses())
+            addresses = tuple(join_address(a, info.port) for a in info.parsed_addresses())
             known = communities.get(community)
             every = (*(known.invite.addresses if known else ()), *addresses)
             communities[community] = AnnouncedCommunity(
@@ -108,11 +108,3 @@ async def find(seconds: float, interfaces: Sequence[str] = ()) -> tuple[Announce
 def _split(address: str) -> tuple[str, str]:
     host, _, port = address.rpartition(":")
     return host.strip("[]"), port
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

@@ -22,6 +22,7 @@ from dcnr.machine import TensorRef
 from dcnr.model.node_type import AXES_MOST
 from dcnr.protocol.messages import Answered, Ask, RowsRef
 from dcnr.runtime.ports import Content, TensorTable
+from dcnr.session.log import object_key
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.codec import decode_tensor, from_proto, tensor_bytes, to_proto
@@ -107,7 +108,7 @@ class DataClient:
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
         """Read a state object, directly from the store if possible, else through the data service. Raises :class:`CorruptObject`."""
-        download = _PartialDownload(key=_object_key(session, sha256), sha256=sha256, token=token)
+        download = _PartialDownload(key=object_key(session, sha256), sha256=sha256, token=token)
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key
         if address and (begun := self._downloads.take(same)) is not None:
@@ -140,7 +141,7 @@ class DataClient:
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
         """Upload a state object. Succeeds if it already exists."""
-        upload = OutgoingObject(key=_object_key(session, sha256), token=token, data=data)
+        upload = OutgoingObject(key=object_key(session, sha256), token=token, data=data)
         same = peer, upload.key, token
         if address and (begun := self._uploads.take(same)) is not None:
             upload.name, upload.progress = begun
@@ -595,10 +596,6 @@ def _data_method(name: str) -> tuple[str, Any]:
     services = services_pb2.DESCRIPTOR.services_by_name
     service = next(services[kind] for kind in ("Data", "Serving") if name in services[kind].methods_by_name)
     return f"/{service.full_name}/{name}", GetMessageClass(service.methods_by_name[name].output_type)
-
-
-def _object_key(session: SessionId, sha256: Sha256) -> str:
-    return f"sessions/{session}/objects/{sha256}.safetensors"
 
 
 def _fill(name: str, view: memoryview, offset: int, data: bytes) -> int:

@@ -117,9 +117,9 @@ class Leader:
         if not {*own.node_types, *own.features} <= {*offer.node_types, *offer.features}:
             return "this machine lacks some of its node types or features: install the same DCNR and packages on both"
         if min(offer.memory_bytes, offer.threads) < 1 or not offer.gflops > 0:
-            return "a member must offer memory and a thread"
+            return "a group machine must offer memory and a thread"
         if len(self._members) >= LIMITS.group_members:
-            return f"it has {LIMITS.group_members} members already: start another group"
+            return f"it has {LIMITS.group_members} group machines already: start another group"
         return ""
 
 

@@ -261,7 +261,7 @@ def _add(server: Any, listen: str, address: str, port: int, credentials: Any = N
     """Bind a server to an address, without encryption if there are no ``credentials``. Returns its port."""
     if port:
         _check_free(listen, address, port)
-    where = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    where = join_address(address, port)
     try:
         if credentials is not None:
             return int(server.add_secure_port(where, credentials))

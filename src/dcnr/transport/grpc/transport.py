@@ -80,11 +80,9 @@ class Channels(Protocol):
 
     async def open_channel(self, address: str, receive_bytes: int, *, to_orchestrator: bool = False) -> Any:
         """Open a channel. Raises a :class:`DCNRError` if the peer is authenticated and wrong, as a PNode is with ``to_orchestrator``."""
-        ...
 
     def forget(self, address: str) -> None:
         """Drop what is cached about an address, because it did not answer, or showed another certificate."""
-        ...
 
 
 class PlainChannels:
