@@ -151,7 +151,7 @@ class Limits:
     reply_bytes: int = 64 << 20
     """Largest reply to a client, such as the complete log of a session."""
     transfer_timeout_s: float = 300.0
-    """Time to read an object or rows, retries included, before they count as unreadable."""
+    """Deadline for reading an object or examples, retries included, after which they count as unreadable."""
     channel_idle_s: float = 60.0
     """Idle time after which a pooled data service connection is closed, as its PNode may be gone. A new one takes milliseconds."""
     stored_repeat_s: float = 2.0
@@ -513,7 +513,7 @@ class Limits:
     """Total time for which the audit of an interval waits for busy auditors. Its tensors stay on the disks of its hosts meanwhile, and the
     end of a session waits, too."""
     evidence_most: int = 100
-    """Number of wrong results whose evidence stays in the store, the newest ones: PNodes that go on lying are in quarantine."""
+    """Number of wrong results whose evidence stays in the store, the newest ones: PNodes that keep lying are in quarantine."""
     evidence_bytes: int = 16 << 30
     """Store space for the evidence of wrong results. A step has three times the bytes of one PNode's weights, and the tensors that it has
     received. If these alone are more, the evidence consists of the signed receipts."""

@@ -385,8 +385,7 @@ class Gossip:
                 self._pass_on(now, peer, current)
 
     def _confirm(self, peer: PeerId, contact: Contact, known: ViewEntry) -> None:
-        """Tell a peer which of its records is known here. If it counts as dead, it answers with a newer one, which will convince the
-        other orchestrators, too."""
+        """Acknowledge the known version of a peer's record. If it counts as dead, it sends a newer one, for the other orchestrators too."""
         if known.gone and contact.refuted == self._rounds:
             return
         contact.refuted = self._rounds if known.gone else 0

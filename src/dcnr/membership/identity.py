@@ -30,7 +30,7 @@ RECORD = "record"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerRecord:
-    """How to reach a peer, and how to recognise it. Of two records of a peer, that with the higher :attr:`age_order` is newer."""
+    """A peer's signed description of itself: addresses, certificate and versions. The record with the higher :attr:`age_order` is newer."""
 
     peer: PeerId
     incarnation: Incarnation

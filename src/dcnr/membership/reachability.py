@@ -125,7 +125,7 @@ class DialBackResult:
     near: str = ""
     """The address of this machine's own interface for that connection."""
     ports: Mapping[int, str] = field(default_factory=dict)
-    """For each port why it cannot be reached; '' = it can."""
+    """Result of the dial-back for each port: why it cannot be reached; '' = it can."""
     relays: tuple[str, ...] = ()
     """Addresses of the relays that the asked peer knows."""
 
@@ -239,13 +239,12 @@ UNKNOWN = "unknown"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReachabilityVerdict:
-    """A peer's reachability in words. ``state``: :data:`REACHABLE`, ``reachable ...`` with the route, :data:`UNREACHABLE` or
-    :data:`UNKNOWN`."""
+    """A peer's reachability in words. ``state``: :data:`REACHABLE` (perhaps with the route), :data:`UNREACHABLE` or :data:`UNKNOWN`."""
 
     state: str
     reason: str
     advice: str = ""
-    """What the volunteer can do for a better result."""
+    """Advice to the volunteer on how to become directly reachable."""
 
 
 def judge(facts: ReachabilityFacts) -> ReachabilityVerdict:

@@ -135,8 +135,7 @@ class Roster(dict[PeerId, Node]):
 
     @staticmethod
     def old_start(known: Node, descriptor: m.Descriptor) -> str:
-        """Returns why a known PNode's boot counter is stale, or ''. Its home was restored from a backup, or is a copy of one that has
-        ended."""
+        """Returns why a known PNode's boot counter is stale, or '': its home was restored from a backup, or copied from an ended one."""
         here, there = known.descriptor.incarnation, descriptor.incarnation
         if here == there or there.boot > here.boot:
             return ""
@@ -254,8 +253,7 @@ class Roster(dict[PeerId, Node]):
         return any(other.usable and other.capabilities.hostname != node.capabilities.hostname for other in others)
 
     def upload_speed(self, peer: PeerId) -> UploadSpeed:
-        """Estimate a PNode's uplink speed, within its volunteer's limit. It changes rarely. While all PNodes are on one machine, no
-        measurement counts."""
+        """Estimate a PNode's uplink speed, within its volunteer's limit. It changes rarely. Measurements on one machine do not count."""
         node, speed = self[peer], UploadSpeed()
         if self._usual_bytes_per_s and self._leaves_machine(node, PeerId("")):
             if node.saturated:
@@ -308,7 +306,7 @@ class Roster(dict[PeerId, Node]):
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:
-    """Why a PNode cannot join, whatever is known of it."""
+    """Returns the refusal for a registration that is invalid in itself: protocol version, speed or addresses. ``None`` = it is valid."""
     descriptor, capabilities = message.descriptor, message.capabilities
     if descriptor.version_max < PROTOCOL_VERSION_MIN or descriptor.version_min > PROTOCOL_VERSION_MAX:
         return m.Refusal(

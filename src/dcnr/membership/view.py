@@ -183,7 +183,6 @@ class View:
         self._peers[peer] = self._peers.pop(peer)
 
     def mark_dead(self, now: Instant, known: ViewEntry) -> None:
-        """Mark a peer as dead."""
         if known.gone_at is None:
             known.gone_at = now
             self.touch(known)

@@ -54,7 +54,7 @@ class Ports:
     # For PNodes.
     transfer: ObjectTransfer | None = None
     return_memory: Callable[[], None] | None = None
-    """Called when a session has ended here, to release its memory."""
+    """Callback that returns freed memory to the operating system when a session has ended here."""
     admit: Callable[[SessionId, str], None] | None = None
     """Authorizes other PNodes with a token to write and read states of a session here."""
     servings: InferenceService | None = None

@@ -1,4 +1,4 @@
-"""How other machines recognise that two processes run on the same one."""
+"""A pseudonym for this machine, by which others recognize that two processes run on the same one."""
 
 from __future__ import annotations
 

@@ -31,8 +31,7 @@ def start_of(pid: int) -> str:
 
 
 def is_start_of(pid: int, recorded: object) -> bool:
-    """Whether the process with this id is the one whose start was ``recorded`` (by other versions as a number: the wall-clock time). Raises
-    :class:`psutil.Error`."""
+    """Whether ``recorded`` (a wall-clock number in other versions) is the start of the process ``pid``. Raises :class:`psutil.Error`."""
     if isinstance(recorded, int | float):
         return abs(psutil.Process(pid).create_time() - recorded) < _TOLERANCE_S
     return start_of(pid) == recorded

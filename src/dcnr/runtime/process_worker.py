@@ -55,7 +55,7 @@ class ProcessWorker:
         unpack: Callable[[bytes], Any],
         limits: Limits = LIMITS,
     ) -> None:
-        """Starts no process yet. ``start`` spawns :data:`PROGRAM`, ``pack`` serializes a task, ``unpack`` deserializes a result."""
+        """Create a worker. ``start`` spawns :data:`PROGRAM` on demand, ``pack`` serializes a task, ``unpack`` deserializes a result."""
         self._start, self._pack, self._unpack = start, pack, unpack
         self._limits, self._backoff = limits, Backoff()
         self._child: _WorkerProcess | None = None

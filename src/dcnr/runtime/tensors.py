@@ -31,13 +31,6 @@ def as_array(data: bytes | bytearray | memoryview, dtype: str, shape: Sequence[i
     return np.frombuffer(data, np.dtype(dtype).newbyteorder("<")).reshape(shape)
 
 
-def as_bytes(array: np.ndarray[Any, Any], dtype: str) -> bytes:
-    """Serialize an array: the inverse of :func:`as_array`."""
-    if dtype == "bfloat16":
-        array, dtype = np.ascontiguousarray(array, "<f4").view("<u4") >> 16, "uint16"
-    return array.astype(np.dtype(dtype).newbyteorder("<"), copy=False).tobytes()
-
-
 class NumpyBackend:
     """Tensors of a process without torch. ``bfloat16`` is stored as raw 16 bits."""
 

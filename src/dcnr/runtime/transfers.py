@@ -51,7 +51,7 @@ class Transfers:
         limits: Limits,
         post: Callable[[Event], None],
     ) -> None:
-        """Starts no transfer. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` is called when a session ends."""
+        """Set up the transfers. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` runs when a session ends."""
         self._home = home
         self._service = service
         self._return_memory = return_memory

@@ -34,8 +34,8 @@ class ThreadWorker:
     unbounded, because the state machine limits the number of queued tasks (``Limits.compute_queue``)."""
 
     def __init__(self, executor: Executor, use_idle_time: Callable[[], bool] = lambda: False) -> None:
-        """Starts no thread yet. ``use_idle_time`` is called while the queue is empty: it does a small part of a later task's work, returns
-        False if there is none, and raises nothing."""
+        """Create a worker. ``use_idle_time`` is called while the queue is empty: it does a small part of a later task's work, returns False
+        if there is none, and raises nothing."""
         self._executor = executor
         self._use_idle_time = use_idle_time
         self._order: queue.SimpleQueue[int | None] = queue.SimpleQueue()
@@ -124,7 +124,7 @@ class ThreadWorker:
 
 
 def outcome(executor: Executor, task: int, what: Any) -> Computed | ComputeFailed:
-    """Run a task. Raises nothing."""
+    """Run a compute task, and return its result or its failure as an event. Raises nothing."""
     try:
         return Computed(task=task, result=executor.execute(what))
     except ComputeError as error:

@@ -33,8 +33,7 @@ _WRITES = 4
 
 
 def open_nearby(url: str) -> FolderStore:
-    """Open the existing folder store of an orchestrator on this machine. Raises :class:`UsageError`, and the errors of
-    :class:`FolderStore`."""
+    """Open the folder store of an orchestrator on this machine. Raises :class:`UsageError`, and the errors of :class:`FolderStore`."""
     if "://" in url and not url.startswith("file://"):
         raise UsageError(
             f"--store {url}: a PNode can only use a folder on its machine; leave --store out, and states pass through the orchestrator"

@@ -48,7 +48,7 @@ class S3Store:
     """The object store in an S3 bucket. ``prefix`` comes before the key of every object; ``None`` = the complete bucket."""
 
     def __init__(self, bucket: str, prefix: str | None, endpoint: str | None, limits: Limits) -> None:
-        """Does not connect yet. ``endpoint``: the server, ``None`` for Amazon's. Raises :class:`StoreUnavailable` for invalid variables."""
+        """Configure the clients. ``endpoint``: the server, ``None`` for Amazon's. Raises :class:`StoreUnavailable` for invalid variables."""
         self.url = f"s3://{bucket}/{prefix}" if prefix else f"s3://{bucket}"
         self._where = f"{self.url} at {endpoint}" if endpoint else self.url
         self._bucket = bucket

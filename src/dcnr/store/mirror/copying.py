@@ -219,14 +219,14 @@ class Copier:
         return self._manifests[id, manifest]
 
     async def _complete(self, id: SessionId, commit: Base) -> frozenset[str] | None:
-        """The objects of a commit, if the mirror has all of them."""
+        """Returns the state objects of a committed checkpoint, if the mirror has all of them."""
         if commit.manifest is None or manifest_key(id, commit.manifest) not in self.mirrored:
             return None
         keys = await self._states(id, commit.manifest)
         return keys if all(map(self._has, keys)) else None
 
     async def _entries(self, session: _SessionCopy, last: int) -> None:
-        """Copy entries up to ``last``, or up to a commit that is neither complete in the mirror nor dropped."""
+        """Copy log entries up to ``last``, or up to a checkpoint that is neither complete in the mirror nor dropped."""
         id, now = session.stored.session, session.stored.state
         needed = {} if now.status == "deleted" else {commit.manifest: commit for commit in now.commits}
         while session.copied.state.last < last:
@@ -247,7 +247,7 @@ class Copier:
             session.waiting.popleft()
 
     async def _prune(self, session: _SessionCopy, initial: Sha256 | None) -> None:
-        """Delete the objects of dropped commits, if newer ones are complete."""
+        """Delete the objects of dropped checkpoints from the mirror, if newer ones are complete."""
         id = session.stored.session
         unused = {key for key in self.mirrored if key.startswith(objects_prefix(id))}
         used = (initial, *(c.manifest for log in (session.stored, session.copied) for c in log.state.commits))

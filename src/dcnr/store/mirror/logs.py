@@ -29,8 +29,7 @@ class ReplayedLog:
         return copy.copy(self)
 
     def take(self, data: bytes) -> Sha256 | None:
-        """Apply the next entry. Returns the manifest that it references. Raises :class:`~dcnr.errors.ProtocolError`, and then changes
-        nothing."""
+        """Apply the next entry, and return the manifest that it references. Raises :class:`~dcnr.errors.ProtocolError` without a change."""
         entry, before = Entry.from_bytes(data), self.state
         self.state = apply_entry(before, entry)
         if entry.kind is Kind.COMMIT:

@@ -1,11 +1,11 @@
-"""What a store and its mirror know of each other. These objects are never copied.
+"""Marker objects that link a store and its mirror, and record a failover ("continuation"). They are never copied.
 
 ::
 
     lineage/mirrors/<20 digits>    in a store: the URL of its mirror; the newest counts, and an empty one means none
     lineage/superseded.json        in a store: it was continued elsewhere
     lineage/source.json            in a mirror: the URL of its store, and the ids of that and of the stores before it
-    lineage/copied                 in a mirror: a hint with the time at which it was last complete
+    lineage/copied                 in a mirror: the time at which it was last complete
     lineage/begun.json             in a mirror: it is being continued, or was, so its store must not be written
     lineage/closing/<session>      in a continued mirror: the entry with which a session continues
     lineage/continued.json         in a continued mirror: it is a store, in which these sessions have new ids

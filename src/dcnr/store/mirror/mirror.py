@@ -74,8 +74,7 @@ class Mirror:
         """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
 
     async def reach(self, *, create: bool) -> None:
-        """Try to open the mirror for a short time. Raises :class:`UsageError` if the place cannot be the mirror, and
-        ``ContinuedElsewhere``."""
+        """Try briefly to open the mirror. Raises :class:`UsageError` if the place cannot be the mirror, and ``ContinuedElsewhere``."""
         self._create = create
         try:
             async with asyncio.timeout(self._limits.store_open_s):

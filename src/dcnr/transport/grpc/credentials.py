@@ -69,7 +69,7 @@ class Security:
         environment: Mapping[str, str] | None = None,
         learned: Callable[[], None] = lambda: None,
     ) -> None:
-        """Connects to nobody yet. ``environment`` has the no-proxy variables. ``learned`` is called when a server shows a newer charter."""
+        """Set up the credentials. ``environment`` has the no-proxy variables. ``learned`` is called when a server shows a newer charter."""
         self.community = community
         self.certificate = certificate
         self.admission: tuple[Signed, ...] = ()

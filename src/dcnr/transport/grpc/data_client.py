@@ -58,7 +58,7 @@ class DataClient:
         down: Pacer | None = None,
         uplink: Uplink | None = None,
     ) -> None:
-        """Connects lazily. ``pacer`` throttles uploads, ``down`` downloads. Uploads to PNodes share ``uplink`` with this process's server."""
+        """Create a client. ``pacer`` throttles uploads, ``down`` downloads. Uploads to PNodes share ``uplink`` with this process's server."""
         self._uplink = uplink or Uplink(limits)
         self._uploads = Interrupted[tuple[str, Progress]](limits)
         """Interrupted uploads that can be resumed, each with its name and progress."""

@@ -1,8 +1,5 @@
-"""One open link: a writer, a reader, and the tensors in transfer. ``links.py`` opens and chooses links.
-
-Frames are written and parsed here, and gRPC only transports bytes. So malformed bytes end the link with a reason that the peer
-receives, and a chunk is copied only once when it is sent.
-"""
+"""One open link: a writer, a reader, and the tensors in flight. ``links.py`` opens and chooses links. gRPC only transports bytes; frames
+are written and parsed here. So malformed bytes end the link with a reason that the peer receives, and a sent chunk is copied only once."""
 
 from __future__ import annotations
 
@@ -211,7 +208,7 @@ class Link:
         self.relayed = False
         """Whether the connection goes through a relay."""
         self.fell_silent: Callable[[], object] = lambda: None
-        """Called before the link ends because the peer was silent."""
+        """Callback that runs before the link ends because the peer was silent."""
         self.wire_errors = 0
         """Number of malformed frames received. The first one ends the link."""
         self.flooded = False

@@ -100,7 +100,7 @@ class LinkHub:
         self.dial_back = DialBack(descriptor.peer, self.channels, limits)
         self.server: Stoppable | None = None
         self.listen = ""
-        """Where the server listens, as ``HOST:PORT``."""
+        """Listen address of this process's server, as ``HOST:PORT``."""
         self.commands = ""
         """Address for commands on this machine, if there is a separate one."""
         self._table = table

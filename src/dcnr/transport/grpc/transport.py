@@ -142,7 +142,6 @@ def is_local(context: Any) -> bool:
 
 
 def server_options(limits: Limits) -> list[tuple[str, int]]:
-    """Options of our servers."""
     return [
         # The default lets two servers share one port silently.
         ("grpc.so_reuseport", 0),

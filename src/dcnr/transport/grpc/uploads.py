@@ -232,8 +232,8 @@ class UploadReceiver:
         *,
         patient: bool = False,
     ) -> None:
-        """Starts with no uploads. ``check`` raises an error if the caller (a gRPC context) may not upload the object with this key.
-        ``patient``: keep partial objects beyond their senders' own retries, because they may be asked to send them again."""
+        """Create a receiver. ``check`` raises an error if the caller (a gRPC context) may not upload the object with this key. ``patient``:
+        keep partial objects beyond their senders' own retries, because they may be asked to send them again."""
         self._patient = patient
         self._data = data
         self._check = check
