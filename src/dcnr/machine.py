@@ -73,7 +73,7 @@ class LinkUp(Event):
     role: str
     address: str
     registered: bool = True
-    """``False`` at a PNode for an orchestrator that has dialled it, and at which it has not registered yet."""
+    """Whether the PNode has registered at the peer. ``False`` if an orchestrator has dialed a PNode that has not registered there yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -273,8 +273,8 @@ class Exit(Effect):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Download(Effect):
-    """Load a state object into memory: from the home if it is there with the right hash, else from ``peer``. Ends in ``Downloaded``."""
+class ObjectTransfer(Effect):
+    """Base class of the transfers of one content-addressed object between this PNode and ``peer``'s data service."""
 
     id: int
     peer: PeerId
@@ -283,6 +283,12 @@ class Download(Effect):
     size_bytes: int
     token: str
     address: str = ""
+    """Comma-separated addresses of a PNode, which is tried once; '' = ``peer`` is an orchestrator, which is retried until the deadline."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Download(ObjectTransfer):
+    """Load a state object into memory: from the home if it is there with the right hash, else from ``peer``. Ends in ``Downloaded``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -295,16 +301,8 @@ class Downloaded(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Obtain(Effect):
+class Obtain(ObjectTransfer):
     """Download an object into the home, where the worker process that needs it can read it. Ends in :class:`Kept`."""
-
-    id: int
-    peer: PeerId
-    session: SessionId
-    sha256: Sha256
-    size_bytes: int
-    token: str
-    address: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -327,19 +325,11 @@ class Kept(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Upload(Effect):
+class Upload(ObjectTransfer):
     """Upload a snapshot or a retained tensor from the home to ``peer``. Succeeds if the object already exists there.
 
     An upload to a PNode is retried only after it has made progress.
     """
-
-    id: int
-    peer: PeerId
-    session: SessionId
-    sha256: Sha256
-    size_bytes: int
-    token: str
-    address: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

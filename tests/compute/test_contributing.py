@@ -285,7 +285,7 @@ def test_every_microbatch_counts_once(session):
     updater.gather(1, [first, first])
     with pytest.raises(ComputeError, match="microbatch 2 is in a sum that was added before"):
         updater.gather(1, [second])
-    with pytest.raises(ComputeError, match="is not slice 0 of 3 of the sum of these microbatches"):
+    with pytest.raises(ComputeError, match="is not shard 0 of 3 of the sum of these microbatches"):
         updater.gather(1, [replace(second, microbatches=(3, 4, 5))])
     with pytest.raises(ComputeError, match="lack microbatch 3"):
         updater.run(t.UpdateModel(step=1, slices=SLICES))
@@ -306,17 +306,17 @@ def test_coverage_counts_for_each_slice(session):
     updater.gather(1, [updater.sum(1, [0, 1, 2, 3])[0]])
     first, second, third = additions(1, updater.sum(1, [4, 5])[0])
     assert [updater.run(task).microbatches for task in (first, third, first)] == [6, 6, 6]
-    with pytest.raises(ComputeError, match="lack microbatch 4 in slice 1"):
+    with pytest.raises(ComputeError, match="lack microbatch 4 in shard 1"):
         updater.run(t.UpdateModel(step=1, slices=SLICES))
     for task, reason in (
-        (replace(first, slice=1), "is not slice 1 of 3"),
-        (replace(second, slice=3), "no slice 3 of 3"),
-        (replace(second, slices=2), "in 2 slices, expected 3"),
+        (replace(first, slice=1), "is not shard 1 of 3"),
+        (replace(second, slice=3), "no shard 3 of 3"),
+        (replace(second, slices=2), "in 2 shards, expected 3"),
     ):
         with pytest.raises(ComputeError, match=reason):
             updater.run(task)
     updater.run(second)
-    with pytest.raises(ComputeError, match="no slice 0 of 33"):
+    with pytest.raises(ComputeError, match="no shard 0 of 33"):
         updater.run(t.UpdateModel(step=1, slices=33))
     updater.run(t.UpdateModel(step=1, slices=1))
     session.oracle.step()
@@ -329,9 +329,9 @@ def test_an_adder_makes_the_sum_of_one_process_with_the_weights_of_any_step(sess
     assert adder.total(1, [one, other]) == session.open().sum(1, [0, 1, 3])[0]
     right = t.AddSlices(step=1, slice=0, slices=SLICES, parts=((names(one)[0], (0, 3)),))
     for task, reason in (
-        (replace(right, parts=(*right.parts, (names(other)[0], (2,)))), "is not slice 0 of 3"),
-        (replace(right, parts=(*right.parts, (names(other)[1], (1,)))), "is not slice 0 of 3"),
-        (replace(right, step=2), "is not slice 0 of 3 of the sum of these microbatches of step 2"),
+        (replace(right, parts=(*right.parts, (names(other)[0], (2,)))), "is not shard 0 of 3"),
+        (replace(right, parts=(*right.parts, (names(other)[1], (1,)))), "is not shard 0 of 3"),
+        (replace(right, step=2), "is not shard 0 of 3 of the sum of these microbatches of step 2"),
     ):
         refused = adder.run(task)
         assert (refused.part, reason in refused.reason) == (len(task.parts) - 1, True)

@@ -25,8 +25,8 @@ PLANTED = {
     ),
     "a width is taken from the running step": (
         QuantizedGradients._add,
-        "self.found[name] = gradient.shape, gradient.dtype",
-        "self.found[name] = gradient.shape, gradient.dtype; self._scales[name].fill_(values.abs().max() / 127)",
+        "self.forms[name] = gradient.shape, gradient.dtype",
+        "self.forms[name] = gradient.shape, gradient.dtype; self._scales[name].fill_(values.abs().max() / 127)",
         grouping,
     ),
     "NaN in one microbatch is cast to a whole number": (

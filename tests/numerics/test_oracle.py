@@ -113,7 +113,7 @@ def test_a_class_without_an_output_is_explained() -> None:
     graph = Graph("classifier")
     graph.cost("ce_logits", graph.linear(graph.input("x", [4], "float32"), out_dim=3), target="y")
     rows = {"x": np.ones((4, 4), np.float32), "y": np.array([1, 2, 3, 1])}
-    with pytest.raises(ComputeError, match=r"Target 3 is out of bounds\. Classes are whole numbers from 0"):
+    with pytest.raises(ComputeError, match=r"Target 3 is out of bounds\. Classes are integers from 0"):
         Trainer(graph, Recipe(steps=1, batch_size=4, microbatches=1, optimizer=AdamW()), rows).step()
 
 

@@ -47,8 +47,8 @@ def test_a_model_is_loaded_served_and_ended(lab):
     assert serve.cache_bytes < reserved < 1 << 30
     assert lab.heartbeat().memory_free_bytes == (1 << 30) - reserved
     lab.do(READY)
-    assert sentence(lab.machine.activity(), None, "") == "ready for questions to 'tiny' (29 tokens/s)"
-    assert answering(replace(states(lab)["one"], open=1)) == "answering questions to 'tiny' (29 tokens/s)"
+    assert sentence(lab.machine.activity(), None, "") == "ready for inference requests to 'tiny' (29 tokens/s)"
+    assert answering(replace(states(lab)["one"], open=1)) == "serving inference requests to 'tiny' (29 tokens/s)"
     lab.wait(50)
     lab.deliver(replace(MODEL, token="second"))
     assert lab.take(Permit)[-1].tokens == ("first", "second")

@@ -21,23 +21,7 @@ from dcnr.compute.weight_gradients import Gradients
 from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.machine import TensorRef
 from dcnr.model.network import Network, Segment
-from dcnr.pnode.tasks import (
-    Backward,
-    BackwardDone,
-    Compare,
-    CompareDone,
-    Forward,
-    ForwardDone,
-    Load,
-    Loaded,
-    Snapshot,
-    SnapshotDone,
-    States,
-    Summarize,
-    Summarized,
-    Update,
-    UpdateDone,
-)
+from dcnr.pnode import tasks as t
 from dcnr.protocol.messages import MetricValue
 from dcnr.runtime.ports import TensorTable
 from dcnr.session.recipe import grad_scale
@@ -68,25 +52,25 @@ class TorchExecutor:
     def execute(self, task: Any) -> Any:
         """Runs a task, and returns the result dataclass of its type."""
         match task:
-            case Load():
+            case t.Load():
                 return self._load(task)
-            case Forward():
+            case t.Forward():
                 return self._forward(task)
-            case Backward():
+            case t.Backward():
                 return self._backward(task)
-            case Summarize():
+            case t.Summarize():
                 return self._summarize(task)
-            case Update():
+            case t.Update():
                 return self._update(task)
-            case Snapshot():
+            case t.Snapshot():
                 return self._snapshot(task)
-            case Compare():
+            case t.Compare():
                 pairs = zip(self._tensors(task.ours), self._tensors(task.theirs), strict=True)
-                return CompareDone(deviations=tuple(deviation(ours, theirs) for ours, theirs in pairs))
+                return t.CompareDone(deviations=tuple(deviation(ours, theirs) for ours, theirs in pairs))
             case _:
                 raise AssertionError(f"not a compute task: {task!r}")
 
-    def _load(self, task: Load) -> Loaded:
+    def _load(self, task: t.Load) -> t.Loaded:
         self._loaded = True
         if task.source is None:
             state = VNodeState.initial(task.network, task.recipe, task.vnode, training=task.training)
@@ -94,9 +78,9 @@ class TorchExecutor:
             source = self._table.get(task.source)
             make = VNodeState.begin if task.begin else VNodeState.load
             state = make(task.network, task.recipe, task.vnode, source, training=task.training)
-        return Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
+        return t.Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
 
-    def _forward(self, task: Forward) -> ForwardDone:
+    def _forward(self, task: t.Forward) -> t.ForwardDone:
         begun = time.perf_counter()
         if self._loaded:
             # Making states leaves gaps between them, which no later tensor fills completely.
@@ -117,7 +101,7 @@ class TorchExecutor:
             results=task.results,
             top_k=task.top_k,
         )
-        return ForwardDone(
+        return t.ForwardDone(
             outputs=put(self._table, done.outputs),
             results=put(self._table, done.results),
             saved=None if done.saved is None else self._table.put(done.saved),
@@ -128,17 +112,14 @@ class TorchExecutor:
             measures=measures,
         )
 
-    def _backward(self, task: Backward) -> BackwardDone:
+    def _backward(self, task: t.Backward) -> t.BackwardDone:
         begun = time.perf_counter()
         measures = tuple(TensorMeasure(norm=_norm(tensor)) for tensor in self._tensors(task.measured))
         saved: Saved = self._table.get(task.saved)
         weights = {vnode: state.gradients(task.step) for vnode, state in self._states(task.states)}
         try:
             grads = self._program(task.network, task.segment).backward(
-                saved,
-                self._tensors(task.grads),
-                weights=weights,
-                microbatch=task.microbatch,
+                saved, self._tensors(task.grads), weights=weights, microbatch=task.microbatch
             )
         finally:
             # The task owns this reference, also if it fails.
@@ -147,7 +128,7 @@ class TorchExecutor:
             gradients.multiply(through=task.microbatch - task.apart_most)
             if gradients.oldest() is not None:
                 self._deferred[gradients] = None
-        return BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)
+        return t.BackwardDone(grads=put(self._table, grads), seconds=self._spent(begun), measures=measures)
 
     def use_idle_time(self) -> bool:
         """Computes one deferred weight gradient; returns whether there was one. A failure is left to the task that needs the gradient."""
@@ -165,7 +146,7 @@ class TorchExecutor:
         idle_s, self._idle_s = self._idle_s, 0.0
         return time.perf_counter() - begun + idle_s
 
-    def _summarize(self, task: Summarize) -> Summarized:
+    def _summarize(self, task: t.Summarize) -> t.Summarized:
         begun = time.perf_counter()
         summaries = []
         for vnode, state in self._states(task.states):
@@ -173,9 +154,9 @@ class TorchExecutor:
             # A sum of squares preserves NaN and infinity, so one number is enough.
             summaries.append((vnode, square, square - square == 0.0))
         self._idle_s += time.perf_counter() - begun
-        return Summarized(summaries=tuple(summaries))
+        return t.Summarized(summaries=tuple(summaries))
 
-    def _update(self, task: Update) -> UpdateDone:
+    def _update(self, task: t.Update) -> t.UpdateDone:
         begun = time.perf_counter()
         learning_rate = task.recipe.learning_rate(task.step)
         not_finite: list[VNodeId] = []
@@ -189,12 +170,12 @@ class TorchExecutor:
             if not applied.finite:
                 not_finite.append(vnode)
         hashes = tuple((vnode, state.sha256()) for vnode, state in self._states(task.states)) if task.hashes else ()
-        return UpdateDone(
+        return t.UpdateDone(
             not_finite=tuple(not_finite), seconds=self._spent(begun), metrics=_values(metrics), hashes=hashes
         )
 
-    def _snapshot(self, task: Snapshot) -> SnapshotDone:
-        return SnapshotDone(
+    def _snapshot(self, task: t.Snapshot) -> t.SnapshotDone:
+        return t.SnapshotDone(
             copies=tuple((vnode, self._table.put(state.state_object())) for vnode, state in self._states(task.states))
         )
 
@@ -207,10 +188,10 @@ class TorchExecutor:
             program = self._programs[key] = SegmentProgram(network, segment)
         return program
 
-    def _states(self, states: States) -> list[tuple[VNodeId, VNodeState]]:
+    def _states(self, states: t.States) -> list[tuple[VNodeId, VNodeState]]:
         return [(vnode, self._table.get(handle)) for vnode, handle in states]
 
-    def _parameters(self, states: States, *, training: bool) -> Parameters:
+    def _parameters(self, states: t.States, *, training: bool) -> Parameters:
         return {vnode: state.reader(training=training) for vnode, state in self._states(states)}
 
     def _tensors(self, refs: Sequence[TensorRef]) -> list[Tensor]:

@@ -14,18 +14,8 @@ from torch import Tensor
 from dcnr.compute.executor import put
 from dcnr.compute.state import VNodeState
 from dcnr.machine import TensorRef
+from dcnr.pnode import tasks as t
 from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
-from dcnr.pnode.tasks import (
-    Backward,
-    BackwardDone,
-    Forward,
-    ForwardDone,
-    Snapshot,
-    SnapshotDone,
-    States,
-    Update,
-    UpdateDone,
-)
 from dcnr.runtime.ports import Executor, TensorTable
 
 SCALE = 1.05
@@ -54,27 +44,27 @@ class MisbehavingExecutor:
         if lie is None:
             return self._executor.execute(task)
         match task:
-            case Forward():
+            case t.Forward():
                 given = self._tensors(task.inputs)
-                forward: ForwardDone = self._executor.execute(task)
+                forward: t.ForwardDone = self._executor.execute(task)
                 return replace(forward, outputs=self._sent(lie, (True, task.segment.index), given, forward.outputs))
-            case Backward():
+            case t.Backward():
                 given = self._tensors(task.grads)
-                backward: BackwardDone = self._executor.execute(task)
+                backward: t.BackwardDone = self._executor.execute(task)
                 return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
-            case Update() if lie.change is Tampering.FLIPPED:
+            case t.Update() if lie.change is Tampering.FLIPPED:
                 return self._executor.execute(replace(task, grad_scale=-task.grad_scale))
-            case Update():
+            case t.Update():
                 with self._put_back(task.states) as states:
-                    update: UpdateDone = self._executor.execute(task)
+                    update: t.UpdateDone = self._executor.execute(task)
                 hashes = tuple((state.vnode, state.sha256()) for state in states if task.hashes)
                 return replace(update, hashes=hashes)
-            case Snapshot():
+            case t.Snapshot():
                 with self._put_back(task.states) as states:
                     for state in states:
                         for parameter in state.parameters.values():
                             parameter.add_(CORRUPTION)
-                    done: SnapshotDone = self._executor.execute(task)
+                    done: t.SnapshotDone = self._executor.execute(task)
                     for _, copy in done.copies:
                         self._table.get(copy).detach()
                     return done
@@ -102,7 +92,7 @@ class MisbehavingExecutor:
         return put(self._table, wrong)
 
     @contextmanager
-    def _put_back(self, states: States) -> Iterator[list[VNodeState]]:
+    def _put_back(self, states: t.States) -> Iterator[list[VNodeState]]:
         """Context manager that restores the weights of ``states`` on exit."""
         found: list[VNodeState] = [self._table.get(handle) for _, handle in states]
         before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in found]

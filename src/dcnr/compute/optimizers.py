@@ -51,9 +51,9 @@ def _orthogonalised(update: Tensor, coefficients: tuple[float, float, float], ro
     """The Newton-Schulz iteration of Muon (Jordan et al., 2024) in float32: singular values between about 0.7 and 1.2."""
     a, b, c = coefficients
     tall = update.shape[0] > update.shape[1]
-    found = (update.T if tall else update).float()
-    found = found / found.norm().clamp(min=1e-7)
+    result = (update.T if tall else update).float()
+    result = result / result.norm().clamp(min=1e-7)
     for _ in range(rounds):
-        gram = found @ found.T
-        found = torch.addmm(found, torch.addmm(gram, gram, gram, beta=b, alpha=c), found, beta=a)
-    return found.T if tall else found
+        gram = result @ result.T
+        result = torch.addmm(result, torch.addmm(gram, gram, gram, beta=b, alpha=c), result, beta=a)
+    return result.T if tall else result

@@ -51,8 +51,8 @@ def install() -> None:
     """Replace the kernels of this process permanently. Raises :class:`~dcnr.errors.UsageError` if numpy has no OpenBLAS."""
     if _installed:
         return
-    found: Any = np.show_config(mode="dicts")
-    blas = str(found["Build Dependencies"]["blas"]["name"])
+    result: Any = np.show_config(mode="dicts")
+    blas = str(result["Build Dependencies"]["blas"]["name"])
     if "openblas" not in blas.lower():
         raise UsageError(f"portable kernels need numpy with OpenBLAS, as pip installs it, found {blas}")
     # oneDNN's results for bfloat16 depend on instructions that not every CPU has.
@@ -68,7 +68,7 @@ def install() -> None:
 
 def _kernels() -> dict[str, Callable[..., Any]]:
     """Returns the replacement kernels by the names of torch's operators."""
-    found: dict[str, Callable[..., Any]] = {
+    result: dict[str, Callable[..., Any]] = {
         "mm": _mm,
         "mm.out": _mm,
         "bmm": _mm,
@@ -87,8 +87,8 @@ def _kernels() -> dict[str, Callable[..., Any]]:
         "_scaled_dot_product_flash_attention_for_cpu_backward": _attention_backward,
     }
     for name, function in _FUNCTIONS.items():
-        found |= {name: _mapped(function), f"{name}.out": _mapped(function), f"{name}_": _mapped_in_place(function)}
-    return found
+        result |= {name: _mapped(function), f"{name}.out": _mapped(function), f"{name}_": _mapped_in_place(function)}
+    return result
 
 
 # --- matrix multiplications --------------------------------------------------------------------------------
@@ -124,9 +124,9 @@ def _widened(tensor: Tensor) -> Tensor:
     return tensor.float() if tensor.dtype == torch.bfloat16 else tensor
 
 
-def _as_result(found: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
+def _as_result(result: Tensor, out: Tensor | None, like: Tensor) -> Tensor:
     """Returns a kernel's result, copied into ``out`` if given, or else cast to the dtype of ``like``."""
-    return found.to(like.dtype) if out is None else out.resize_(found.shape).copy_(found)
+    return result.to(like.dtype) if out is None else out.resize_(result.shape).copy_(result)
 
 
 def _mm(left: Tensor, right: Tensor, *, out: Tensor | None = None) -> Tensor:
@@ -140,12 +140,12 @@ def _addmm(
     added: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1, out: Tensor | None = None
 ) -> Tensor:
     """``beta * added + alpha * left @ right``."""
-    found = _matmul(_widened(left), _widened(right))
+    result = _matmul(_widened(left), _widened(right))
     if alpha != 1:
-        found.mul_(alpha)
+        result.mul_(alpha)
     if beta != 0:
-        found.add_(added, alpha=beta)
-    return _as_result(found, out, left)
+        result.add_(added, alpha=beta)
+    return _as_result(result, out, left)
 
 
 def _addmm_in_place(into: Tensor, left: Tensor, right: Tensor, *, beta: float = 1, alpha: float = 1) -> Tensor:
@@ -168,16 +168,16 @@ def _dot(left: Tensor, right: Tensor) -> Tensor:
 def _map(function: Callable[..., Any], source: Tensor) -> Tensor:
     wide = _widened(source) if source.is_floating_point() else source.float()
     wide = wide.contiguous()
-    found = torch.empty(wide.shape, dtype=wide.dtype)
+    result = torch.empty(wide.shape, dtype=wide.dtype)
     with np.errstate(all="ignore"):
-        function(wide.detach().numpy(), out=found.numpy())
-    return found
+        function(wide.detach().numpy(), out=result.numpy())
+    return result
 
 
 def _mapped(function: Callable[..., Any]) -> Callable[..., Tensor]:
     def kernel(source: Tensor, *, out: Tensor | None = None) -> Tensor:
-        found = _map(function, source)
-        return _as_result(found, out, source if source.is_floating_point() else found)
+        result = _map(function, source)
+        return _as_result(result, out, source if source.is_floating_point() else result)
 
     return kernel
 
@@ -204,14 +204,14 @@ def _blocks(query: Tensor, key: Tensor, causal: bool) -> list[tuple[slice, slice
 
 def _scores(query: Tensor, key: Tensor, queries: slice, keys: slice, causal: bool, mask: Tensor | None) -> Tensor:
     """Returns a block's attention scores [batch, heads, queries, keys] for a scaled ``query``. Masked keys get minus infinity."""
-    found = _matmul(query[:, :, queries], key[:, :, keys].mT)
+    result = _matmul(query[:, :, queries], key[:, :, keys].mT)
     if mask is not None:
-        part = mask.expand(*found.shape[:2], query.shape[2], key.shape[2])[:, :, queries, keys]
-        found = found.masked_fill_(~part, -math.inf) if part.dtype == torch.bool else found.add_(part)
+        part = mask.expand(*result.shape[:2], query.shape[2], key.shape[2])[:, :, queries, keys]
+        result = result.masked_fill_(~part, -math.inf) if part.dtype == torch.bool else result.add_(part)
     if causal:
-        hidden = torch.ones(found.shape[2:], dtype=torch.bool).triu_(queries.start + 1)
-        found.masked_fill_(hidden, -math.inf)
-    return found
+        hidden = torch.ones(result.shape[2:], dtype=torch.bool).triu_(queries.start + 1)
+        result.masked_fill_(hidden, -math.inf)
+    return result
 
 
 def _repeat_kv(tensor: Tensor, heads: int) -> Tensor:
@@ -223,10 +223,10 @@ def _repeat_kv(tensor: Tensor, heads: int) -> Tensor:
 def _repeat_kv_backward(grad: Tensor, heads: int) -> Tensor:
     """Returns the gradient of the input of :func:`_repeat_kv`, summed in the order of the heads."""
     shares = grad.view(grad.shape[0], heads, -1, *grad.shape[2:])
-    found = shares[:, :, 0]
+    result = shares[:, :, 0]
     for share in range(1, shares.shape[2]):
-        found = found + shares[:, :, share]
-    return found
+        result = result + shares[:, :, share]
+    return result
 
 
 def _attention(
@@ -248,7 +248,7 @@ def _attention(
         _repeat_kv(value, heads),
     )
     # Use torch's layout, with adjacent heads, as the next layer reads them.
-    found = torch.empty((rows, length, heads, v.shape[3]), dtype=v.dtype).transpose(1, 2)
+    result = torch.empty((rows, length, heads, v.shape[3]), dtype=v.dtype).transpose(1, 2)
     sums = torch.empty((rows, heads, length), dtype=v.dtype)
     for queries, keys in _blocks(query, key, is_causal):
         scores = _scores(scaled, k, queries, keys, is_causal, attn_mask)
@@ -260,8 +260,8 @@ def _attention(
         total = scores.sum(dim=-1, keepdim=True)
         empty = total == 0.0
         sums[:, :, queries] = _map(np.log, total).add_(highest).masked_fill_(empty, math.inf).squeeze(-1)
-        found[:, :, queries] = _matmul(scores, v[:, :, keys]).div_(total.masked_fill_(empty, 1.0))
-    return found.to(query.dtype), sums
+        result[:, :, queries] = _matmul(scores, v[:, :, keys]).div_(total.masked_fill_(empty, 1.0))
+    return result.to(query.dtype), sums
 
 
 def _attention_backward(
@@ -334,12 +334,12 @@ class _Window:
         spaces = zip(source.shape[2:], self.size, self.stride, self.padding, self.dilation, strict=True)
         places = [(length + 2 * pad - gap * (size - 1) - 1) // step + 1 for length, size, step, pad, gap in spaces]
         matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1)
-        found = torch.empty((source.shape[0], weight.shape[0], *places), dtype=source.dtype)
+        result = torch.empty((source.shape[0], weight.shape[0], *places), dtype=source.dtype)
         for rows in self.blocks(source, places):
             part = source[rows]
             columns = self.over(part, places).reshape(len(part), self.groups, matrices.shape[2], -1)
-            found[rows] = _matmul(matrices.expand(len(part), -1, -1, -1), columns).view(found[rows].shape)
-        return found
+            result[rows] = _matmul(matrices.expand(len(part), -1, -1, -1), columns).view(result[rows].shape)
+        return result
 
     def gradient_of_source(self, grad: Tensor, weight: Tensor, shape: Sequence[int]) -> Tensor:
         """Returns the gradient of a convolution's input of this shape, given the gradient of its output."""
@@ -347,12 +347,11 @@ class _Window:
         matrices = weight.reshape(self.groups, weight.shape[0] // self.groups, -1).mT
         padded = [length + 2 * pad for length, pad in zip(shape[2:], self.padding, strict=True)]
         inner = tuple(slice(pad, pad + length) for length, pad in zip(shape[2:], self.padding, strict=True))
-        found = torch.empty(tuple(shape), dtype=grad.dtype)
-        for rows in self.blocks(found, places):
+        result = torch.empty(tuple(shape), dtype=grad.dtype)
+        for rows in self.blocks(result, places):
             part = grad[rows]
             columns = _matmul(
-                matrices.expand(len(part), -1, -1, -1),
-                part.reshape(len(part), self.groups, matrices.shape[2], -1),
+                matrices.expand(len(part), -1, -1, -1), part.reshape(len(part), self.groups, matrices.shape[2], -1)
             ).view(len(part), shape[1], -1, *places)
             total = torch.zeros((len(part), shape[1], *padded), dtype=grad.dtype)
             for number, element in enumerate(itertools.product(*(range(size) for size in self.size))):
@@ -361,18 +360,18 @@ class _Window:
                     for index, gap, step, count in zip(element, self.dilation, self.stride, places, strict=True)
                 )
                 total[:, :, *read] += columns[:, :, number]
-            found[rows] = total[:, :, *inner]
-        return found
+            result[rows] = total[:, :, *inner]
+        return result
 
     def gradient_of_weight(self, source: Tensor, grad: Tensor, shape: Sequence[int]) -> Tensor:
         """Returns the gradient of a convolution's weight of this shape."""
         places = grad.shape[2:]
-        found = torch.zeros((self.groups, shape[0] // self.groups, math.prod(shape[1:])), dtype=grad.dtype)
+        result = torch.zeros((self.groups, shape[0] // self.groups, math.prod(shape[1:])), dtype=grad.dtype)
         for rows in self.blocks(source, places):
-            slopes = grad[rows].transpose(0, 1).reshape(*found.shape[:2], -1)
+            slopes = grad[rows].transpose(0, 1).reshape(*result.shape[:2], -1)
             columns = self.over(source[rows], places).movedim(0, 1 + len(places))
-            found += _matmul(slopes, columns.reshape(self.groups, found.shape[2], -1).mT)
-        return found.view(tuple(shape))
+            result += _matmul(slopes, columns.reshape(self.groups, result.shape[2], -1).mT)
+        return result.view(tuple(shape))
 
 
 def _convolution(
@@ -392,12 +391,12 @@ def _convolution(
     if transposed:
         spaces = zip(x.shape[2:], window.size, stride, padding, dilation, output_padding, strict=True)
         lengths = [(n - 1) * step - 2 * pad + gap * (size - 1) + 1 + more for n, size, step, pad, gap, more in spaces]
-        found = window.gradient_of_source(x, w, (x.shape[0], w.shape[1] * groups, *lengths))
+        result = window.gradient_of_source(x, w, (x.shape[0], w.shape[1] * groups, *lengths))
     else:
-        found = window.convolve(x, w)
+        result = window.convolve(x, w)
     if bias is not None:
-        found += bias.view(-1, *(1 for _ in stride))
-    return found.to(source.dtype)
+        result += bias.view(-1, *(1 for _ in stride))
+    return result.to(source.dtype)
 
 
 def _convolution_backward(
@@ -417,8 +416,8 @@ def _convolution_backward(
     grad, x, w = _widened(grad_out), _widened(source), _widened(weight)
     of_source = of_weight = of_bias = None
     if output_mask[0]:
-        found = window.convolve(grad, w) if transposed else window.gradient_of_source(grad, w, x.shape)
-        of_source = found.to(source.dtype)
+        result = window.convolve(grad, w) if transposed else window.gradient_of_source(grad, w, x.shape)
+        of_source = result.to(source.dtype)
     if output_mask[1]:
         read, made = (grad, x) if transposed else (x, grad)
         of_weight = window.gradient_of_weight(read, made, w.shape).to(weight.dtype)

@@ -45,7 +45,7 @@ class Quantizer:
     """Quantizes the gradients and weight updates of one VNode, and adapts its scales from step to step."""
 
     def __init__(self, recipe: Recipe, vnode: VNodeId, uses: Sequence[VNodeId], scales: Mapping[str, Tensor]) -> None:
-        """``scales``: of the gradients, by parameter; part of the VNode's state. 0 = no gradient was known yet."""
+        """``scales`` are the gradient scales by parameter, which are part of the VNode's state. 0 = no gradient has been seen yet."""
         self._recipe, self._vnode, self._scales = recipe, vnode, scales
         self._count = recipe.microbatches * max(len(uses), 1)
 
@@ -67,9 +67,9 @@ class Quantizer:
     def update_scales(self, gradients: QuantizedGradients) -> None:
         """Chooses the next step's scales from the mean squares of this step's gradients."""
         for name, squares in gradients.mean_squares().items():
-            if (found := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
+            if (chosen := _choose_scales(squares, self._recipe.gradient_bits)) is not None:
                 scale = self._scales[name]
-                torch.where(scale == 0.0, found, torch.minimum(found, scale * _MAX_GROWTH), out=scale)
+                torch.where(scale == 0.0, chosen, torch.minimum(chosen, scale * _MAX_GROWTH), out=scale)
 
     def publish(
         self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
@@ -118,7 +118,7 @@ class QuantizedGradients(Gradients):
         self.squares: dict[str, Tensor] = {}
         """Per-row sums of squares of the quantized gradients by parameter, int64 [rows], from which the next scales are chosen."""
         self._columns: dict[str, int] = {}
-        self.found: dict[str, tuple[torch.Size, torch.dtype]] = {}
+        self.forms: dict[str, tuple[torch.Size, torch.dtype]] = {}
         """Shape and dtype of each parameter's gradient before quantization."""
         self.finite = True
         most = (2**31 - 1) // count
@@ -143,7 +143,7 @@ class QuantizedGradients(Gradients):
     def _add(self, microbatch: int, use: VNodeId, name: str, gradient: Tensor) -> None:
         values = _rows(gradient)
         if name not in self.numbers:
-            self.found[name] = gradient.shape, gradient.dtype
+            self.forms[name] = gradient.shape, gradient.dtype
             self.numbers[name] = torch.zeros(values.shape, dtype=torch.int32)
             self.squares[name] = torch.zeros(len(values), dtype=torch.int64)
         sums, squares = self.numbers[name], self.squares[name]
@@ -160,7 +160,7 @@ class QuantizedGradients(Gradients):
     def include(self, other: QuantizedGradients) -> None:
         """Adds another accumulator's sums, which must be of other microbatches."""
         for name, numbers in other.numbers.items():
-            self.found[name] = other.found[name]
+            self.forms[name] = other.forms[name]
             if name in self.numbers:
                 self.numbers[name].add_(numbers)
                 self.squares[name].add_(other.squares[name])
@@ -179,7 +179,7 @@ class QuantizedGradients(Gradients):
         total: dict[str, Tensor] = {}
         while self.numbers:
             name, numbers = self.numbers.popitem()
-            shape, dtype = self.found[name]
+            shape, dtype = self.forms[name]
             self._columns[name] = numbers.shape[1]
             total[name] = numbers.to(dtype).mul_(self._scales[name].unsqueeze(1)).view(shape)
             if not self.finite:
@@ -197,11 +197,11 @@ class QuantizedGradients(Gradients):
         }
 
 
-def _combined_term(found: Tensor | None, terms: Sequence[Term]) -> Term:
-    """Returns one term for the whole gradient of a use: autograd's part (``found``) plus the deferred ``terms``."""
+def _combined_term(direct: Tensor | None, terms: Sequence[Term]) -> Term:
+    """Returns one term for the whole gradient of a use: autograd's part (``direct``) plus the deferred ``terms``."""
 
     def term(_: Tensor | None, dtype: torch.dtype) -> Tensor:
-        total = None if found is None else found.clone()
+        total = None if direct is None else direct.clone()
         for each in terms:
             total = each(total, dtype)
         assert total is not None

@@ -57,10 +57,10 @@ class _NodeCall:
     dtype: torch.dtype
     """Dtype of the computation, to which floating inputs are cast."""
     sources: tuple[tuple[bool, int], ...]
-    """Per input slot: (True, edge) or (False, position among the tensors that the segment takes)."""
+    """Source of each input slot: (True, edge inside the segment) or (False, position among the segment's input tensors)."""
     leaves: tuple[_Leaf, ...]
     consumers: tuple[tuple[tuple[int, ...], tuple[bool, ...]], ...]
-    """Per output slot: the edges that read it in the file's order, and which of them cross kernel groups."""
+    """Consumers of each output slot: the edges that read it, in the model file's order, and which of them cross kernel groups."""
     cost: int | None
     """Index of this node among the segment's losses; ``None`` = it is not a loss."""
     measured: tuple[tuple[int, str], ...]
@@ -212,7 +212,7 @@ class SegmentProgram:
             library = TorchLibrary(deferring)
         squares: list[tuple[str, float]] = []
         weight_memory: set[int] = set()
-        wanted: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
+        requested: dict[tuple[VNodeId, int], Tensor] = {(vnode, slot): torch.empty(0) for vnode, slot, _ in results}
         with torch.set_grad_enabled(grad):
             for call in self._calls:
                 vnode = call.info.node.id
@@ -260,7 +260,7 @@ class SegmentProgram:
                     # The message alone may say little, such as only a missing key.
                     detail = str(error) if isinstance(error, TENSOR_ERRORS) else f"{type(error).__name__}: {error}"
                     if call.cost is not None and "out of bounds" in detail:
-                        detail = f"{detail.rstrip('.')}. Classes are whole numbers from 0, and the model must have an output for each"
+                        detail = f"{detail.rstrip('.')}. Classes are integers from 0, and the model must have an output for each"
                     raise ComputeError(f"VNode {vnode}: {detail}", vnode) from error
                 if call.cost is not None:
                     losses[call.cost] = outputs[0]
@@ -271,8 +271,8 @@ class SegmentProgram:
                 if training:
                     squares += [(name, sum_of_squares([outputs[slot]])) for slot, name in call.measured]
                 for slot, ((edges, crossing), output) in enumerate(zip(call.consumers, outputs, strict=True)):
-                    if (vnode, slot) in wanted:
-                        wanted[vnode, slot] = output.detach()
+                    if (vnode, slot) in requested:
+                        requested[vnode, slot] = output.detach()
                     if edges:
                         values.update(zip(edges, fan_out(output, crossing), strict=True))
 
@@ -292,7 +292,7 @@ class SegmentProgram:
         return SegmentOutputs(
             outputs=tuple(leaving(values[edge].detach()) for edge in segment.out_edges),
             results=tuple(
-                leaving(canonical(wanted[vnode, slot][:, -1:] if last else wanted[vnode, slot]))
+                leaving(canonical(requested[vnode, slot][:, -1:] if last else requested[vnode, slot]))
                 for vnode, slot, last in results
             ),
             losses=tuple(loss.item() for loss in losses),
@@ -319,13 +319,13 @@ class SegmentProgram:
         for leaf, tensor, _ in saved.leaves:
             # A weight whose gradients are all deferred has no sum here.
             tensor.grad = None if microbatch == 0 else weights[leaf.holder].sums.get(leaf.use, {}).get(leaf.name)
-        wanted = [*saved.edges, *(tensor for _, tensor, _ in saved.leaves)]
+        requested = [*saved.edges, *(tensor for _, tensor, _ in saved.leaves)]
         try:
-            torch.autograd.backward(roots, seeds, inputs=wanted)
+            torch.autograd.backward(roots, seeds, inputs=requested)
         except KERNEL_ERRORS as error:
             raise ComputeError(f"backward of VNodes {', '.join(self._segment.vnodes)}: {error}") from error
-        found = tuple(_gradient(tensor) for tensor in saved.edges)
-        taken = {memory_of(gradient) for gradient in (*found, *grads)}
+        input_grads = tuple(_gradient(tensor) for tensor in saved.edges)
+        taken = {memory_of(gradient) for gradient in (*input_grads, *grads)}
         for leaf, tensor, terms in saved.leaves:
             total = None
             if tensor.grad is not None or not terms:
@@ -337,7 +337,7 @@ class SegmentProgram:
                         total = total.clone()
                     taken.add(memory_of(total))
             weights[leaf.holder].keep(microbatch, leaf.use, leaf.name, leaf.wide, total, terms)
-        return found
+        return input_grads
 
 
 def _gradient(leaf: Tensor) -> Tensor:

@@ -78,10 +78,7 @@ def _sgd_momentum(chosen: Optimizer) -> float:
 
 def _optimizer(algorithm: str, groups: list[dict[str, Any]], recipe: Recipe) -> torch.optim.Optimizer:
     chosen = recipe.optimizer
-    which: dict[str, Any] = {
-        "fused": chosen.implementation == "fused",
-        "foreach": chosen.implementation == "foreach",
-    }
+    which: dict[str, Any] = {"fused": chosen.implementation == "fused", "foreach": chosen.implementation == "foreach"}
     match algorithm:
         case "adam":
             return torch.optim.Adam(groups, betas=chosen.betas, eps=chosen.eps, **which)
@@ -100,17 +97,17 @@ def _optimizer(algorithm: str, groups: list[dict[str, Any]], recipe: Recipe) -> 
 def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
     """Returns dtype and shape of every tensor in the VNode's state object, in the object's order."""
     info = network.vnodes[vnode]
-    found: dict[str, tuple[str, tuple[int, ...]]] = {}
+    tensors: dict[str, tuple[str, tuple[int, ...]]] = {}
     for spec in info.parameters:
-        found[f"param.{spec.name}"] = (spec.dtype, spec.shape)
+        tensors[f"param.{spec.name}"] = (spec.dtype, spec.shape)
         if info.trainable:
             for slot, kind in _rule(info, spec, recipe).slots(spec, recipe).items():
-                found[f"optim.{spec.name}.{slot}"] = kind
+                tensors[f"optim.{spec.name}.{slot}"] = kind
             if recipe.gradient_bits:
-                found[f"optim.{spec.name}.width"] = ("float32", (row_count(spec.shape),))
+                tensors[f"optim.{spec.name}.width"] = ("float32", (row_count(spec.shape),))
             if recipe.delay:
-                found |= {EARLIER + key: found[key] for key in (f"param.{spec.name}", f"optim.{spec.name}.width")}
-    return dict(sorted(found.items()))
+                tensors |= {EARLIER + key: tensors[key] for key in (f"param.{spec.name}", f"optim.{spec.name}.width")}
+    return dict(sorted(tensors.items()))
 
 
 def is_shared(key: str) -> bool:
@@ -131,7 +128,7 @@ class VNodeState:
     """Weights of one VNode and, in training, its optimizer. Not thread-safe: one worker owns it."""
 
     def __init__(self, network: Network, recipe: Recipe, vnode: VNodeId, tensors: Mapping[str, Tensor]) -> None:
-        """Takes over ``tensors``, by keys of :func:`layout`. Without the ``optim`` keys the state is read-only."""
+        """Builds the state from ``tensors``, keyed as in :func:`layout`, without copying them. Without ``optim`` keys it is read-only."""
         info = network.vnodes[vnode]
         self.vnode = vnode
         self.parameters = {spec.name: tensors[f"param.{spec.name}"] for spec in info.parameters}
@@ -372,7 +369,7 @@ class VNodeState:
         return made
 
     def to_bytes(self) -> bytes:
-        """Serializes the current state as a state object."""
+        """Serializes the current weights and optimizer state as a state object (safetensors)."""
         return self.state_object()[:]
 
     def sha256(self) -> Sha256:

@@ -1,7 +1,6 @@
-"""State objects (:mod:`dcnr.session.state_format`) of torch's tensors.
+"""State objects (:mod:`dcnr.session.state_format`): a VNode's weights and optimizer state as safetensors files.
 
-This module writes the file, because the library orders metadata at random, and reads it, because the library's buffers have another
-alignment than torch's.
+It does not use the safetensors library, which orders metadata at random, and whose buffers have another alignment than torch's.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _STORED = {stored: dtype for dtype, stored in _SAFETENSORS.items()}
 def opening(
     tensors: Mapping[str, Tensor], metadata: Mapping[str, str] | None = None
 ) -> tuple[bytes, list[tuple[str, Tensor]]]:
-    """The bytes of a state object before its tensors, and the tensors in their order."""
+    """Returns the safetensors header of a state object, and the tensors in their stored order."""
     ordered = sorted(tensors.items())
     described = [(key, _SAFETENSORS[tensor.dtype], tuple(tensor.shape)) for key, tensor in ordered]
     return state_format.encode_header(described, metadata), ordered

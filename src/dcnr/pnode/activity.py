@@ -77,14 +77,14 @@ def answering(serving: ServingState) -> str:
     name = repr(serving.name or serving.serving[:12])
     match serving.state:
         case "ready":
-            doing = "answering" if serving.open else "ready for"
-            return f"{doing} questions to {name} ({serving.tokens_per_s:.0f} tokens/s)"
+            doing = "serving" if serving.open else "ready for"
+            return f"{doing} inference requests to {name} ({serving.tokens_per_s:.0f} tokens/s)"
         case "loading":
-            return f"loading {name}, to answer questions"
+            return f"loading {name} for inference"
         case "ending":
-            return f"finishing the last answers of {name}"
+            return f"finishing the last inference requests to {name}"
         case _:
-            return f"unable to answer questions to {name}: {serving.reason}"
+            return f"unable to serve {name}: {serving.reason}"
 
 
 def sentence(activity: Activity, status: Status | None, reason: str) -> str:

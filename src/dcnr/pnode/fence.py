@@ -24,7 +24,7 @@ class FenceEntry:
     owner: PeerId
     instance: int
     key: str = ""
-    """In a community: the key of the orchestrator that has signed the epoch's ``Acquire``."""
+    """Key of the orchestrator that has signed the epoch's ``Acquire`` entry; '' outside a community."""
 
 
 class Fence:

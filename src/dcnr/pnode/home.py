@@ -46,7 +46,7 @@ class HomeCollector:
 
     @property
     def problem(self) -> str:
-        """Why the home cannot be written; '' = it can."""
+        """Why the PNode's home folder cannot be written; '' = it can."""
         return self._scan.problem
 
     def time_passed(self, now: Instant) -> None:

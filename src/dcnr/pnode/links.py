@@ -19,7 +19,7 @@ class LinkState:
     addresses: tuple[str, ...]
     up: bool = False
     registered: bool = True
-    """``False`` for an orchestrator that has dialled this PNode, until the PNode has registered there."""
+    """Whether this PNode has registered at the peer. ``False`` at first for an orchestrator that has dialed this PNode."""
     incarnation: Incarnation | None = None
     dialling: bool = False
     dial_at: Instant | None = None
@@ -174,7 +174,7 @@ class LinkManager:
         else:
             link.dial_at = None
 
-    def meet(self, now: Instant, peer: PeerId, addresses: tuple[str, ...]) -> None:
+    def learn_orchestrators(self, now: Instant, peer: PeerId, addresses: tuple[str, ...]) -> None:
         """Connects to all orchestrators that the orchestrator ``peer`` names, because any of them can take a session over."""
         if peer not in self.orchestrators():
             return

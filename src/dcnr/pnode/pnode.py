@@ -69,6 +69,8 @@ from dcnr.session.dataset import is_sha256
 
 _COMPLETE_EVERY = 20
 """Period, in heartbeats, at which the fields that rarely change are included."""
+_FROM_ORCHESTRATORS = m.Exchange | m.RecallStates | m.Unneeded | m.NewAddresses | m.ServeModel | m.AuditAnswer | m.Drain
+"""Commands that are ignored unless a connected orchestrator sends them, also in a network without identities."""
 
 
 class PNodeMachine:
@@ -201,12 +203,9 @@ class PNodeMachine:
                 self._compute_queue.active(now)
             case HomeScanned():
                 self._home.scanned(now, event)
-            case Persisted(key=key):
+            case Persisted(key=key) | PersistFailed(key=key):
                 if key == FENCE:
-                    self._fence.persisted(None)
-            case PersistFailed(key=key, reason=reason):
-                if key == FENCE:
-                    self._fence.persisted(reason)
+                    self._fence.persisted(event.reason if isinstance(event, PersistFailed) else None)
             case Downloaded() | Fetched() | Kept() | Uploaded() | TransferFailed():
                 self._transferred(event)
             case Served():
@@ -412,6 +411,8 @@ class PNodeMachine:
             data = {"peer": peer, "message": type(message).__name__, "reason": reason}
             self._out.append(Emit(kind="command_refused", data=data))
             return
+        if isinstance(message, _FROM_ORCHESTRATORS) and peer not in self._links.orchestrators():
+            return
         hosts = self._hosts
         match message:
             case m.TensorFrame():
@@ -431,32 +432,27 @@ class PNodeMachine:
             case m.Work():
                 self._contributors.work(message)
             case m.Exchange():
-                if peer in self._links.orchestrators():
-                    self._contributors.exchange(peer, message)
+                self._contributors.exchange(peer, message)
             case m.Adopt():
                 self._flows.start(hosts.adopt(peer, message))
             case m.Orchestrators(addresses=addresses):
-                self._links.meet(self._now, peer, addresses)
+                self._links.learn_orchestrators(self._now, peer, addresses)
                 self._remember()
                 if peer in self._links.orchestrators() and self._continuation.heard(message.continuation):
                     self._heartbeat(complete=True)
             case m.RecallStates(session=session, token=token):
-                if peer in self._links.orchestrators() and self._fence.get(session) is not None:
-                    for sha256 in filter(
-                        is_sha256, message.objects
-                    ):  # Uploads of states that are not here fail at once.
-                        id = self._ids.next()
-                        self._out.append(
-                            Upload(id=id, peer=peer, session=session, sha256=Sha256(sha256), size_bytes=0, token=token)
-                        )
+                # Uploads of states that are not here fail at once.
+                for sha256 in map(Sha256, filter(is_sha256, message.objects)) if self._fence.get(session) else ():
+                    id = self._ids.next()
+                    self._out.append(
+                        Upload(id=id, peer=peer, session=session, sha256=sha256, size_bytes=0, token=token)
+                    )
             case m.Unneeded():
-                if peer in self._links.orchestrators():
-                    self._home.unneeded(peer, message)
+                self._home.unneeded(peer, message)
             case m.CommunityNews():
                 self._community_changed(peer, message)
             case m.NewAddresses():
-                if peer in self._links.orchestrators():
-                    self._links.moved(message)
+                self._links.moved(message)
             case m.OpenMicrobatch() | m.Feed() | m.Compare():
                 if (host := hosts.commanded(peer, message.session, message.epoch, message.instance)) is not None:
                     hosts.used(host)
@@ -472,9 +468,7 @@ class PNodeMachine:
                     host.obey(peer, message)
             case m.Settled(session=session, epoch=epoch):
                 if self._fence.get(session) is not None and not self._fence.refuses(peer, session, epoch):
-                    self._out.append(
-                        Settle(session=session, step=message.step)
-                    )  # Also after the session has moved away.
+                    self._out.append(Settle(session=session, step=message.step))  # Also if it has moved away.
                     if (host := hosts.commanded(peer, session, epoch)) is not None:
                         host.obey(peer, message)
             case m.Marked():
@@ -482,18 +476,15 @@ class PNodeMachine:
             case m.Guard():
                 hosts.guard(peer, message)
             case m.ServeModel():
-                if peer in self._links.orchestrators():
-                    self._servings.serve(self._now, peer, message, self._handover.away)
+                self._servings.serve(self._now, peer, message, self._handover.away)
             case m.PartData():
                 self._out.append(PassPart(peer=peer, message=message))
             case m.EndServing(serving=serving):
                 self._servings.end(peer, serving)
             case m.AuditAnswer(receipt=receipt):
-                if peer in self._links.orchestrators():
-                    self._out.append(DrawAgain(peer=peer, receipt=receipt))
+                self._out.append(DrawAgain(peer=peer, receipt=receipt))
             case m.Drain(on=on):
-                if peer in self._links.orchestrators():
-                    self._handover.drain(on)
+                self._handover.drain(on)
             case m.MoveRefused(session=session):
                 if (found := hosts.get(session)) is not None and found.owner == peer:
                     self._handover.move_refused(session)

@@ -69,16 +69,16 @@ class EntropyDecoder:
             raise ValueError(f"found numbers of {planes} bytes, expected {block.itemsize} at most")
         size = _item_bytes(planes)
         parts = [self._plane(len(block)) for _ in range(planes)]
-        found = parts.pop().astype(f"u{size}") if parts else np.zeros(len(block), np.uint8)
+        values = parts.pop().astype(f"u{size}") if parts else np.zeros(len(block), np.uint8)
         while parts:
-            found <<= 8
-            found |= parts.pop()
+            values <<= 8
+            values |= parts.pop()
         if block.dtype.kind == "i":
-            signs = found & 1
-            found >>= 1
-            found ^= np.negative(signs, out=signs)
-            found = found.view(f"i{size}")
-        block[:] = found
+            signs = values & 1
+            values >>= 1
+            values ^= np.negative(signs, out=signs)
+            values = values.view(f"i{size}")
+        block[:] = values
 
     def _plane(self, count: int) -> Array:
         frame = self._take(int.from_bytes(self._take(4), "little"))

@@ -259,8 +259,7 @@ class _OpenModel:
 
     @contextmanager
     def _all_or_broken(self) -> Iterator[None]:
-        """Context for changing a sum or the weights. A failure, such as lack of memory, leaves them half changed and marks the model
-        broken."""
+        """Context for changing a sum or the weights. A failure, such as lack of memory, leaves them half changed and unusable."""
         try:
             yield
         except BaseException:
@@ -318,7 +317,7 @@ class _OpenModel:
             raise ComputeError("this PNode does not update the model")
         gathered = accounting.gathered or [set() for _ in range(task.slices)]
         if len(gathered) != task.slices:
-            raise ComputeError(f"found a sum in {task.slices} slices, expected {len(gathered)} as in those before")
+            raise ComputeError(f"found a sum in {task.slices} shards, expected {len(gathered)} as in those before")
         if task not in accounting.added:
             expect_new(task.microbatches, gathered[task.slice])
             *found, finite = self._shard_io.read_sum(label, task.sha256)
@@ -339,7 +338,7 @@ class _OpenModel:
         for index, gathered in enumerate(accounting.gathered or [set()]):
             if wrong := gathered ^ set(range(self._recipe.microbatches)):
                 how = "have the unknown" if min(wrong) in gathered else "lack"
-                raise ComputeError(f"the sums {how} microbatch {min(wrong)} in slice {index}")
+                raise ComputeError(f"the sums {how} microbatch {min(wrong)} in shard {index}")
         self._end(step)
         with self._all_or_broken():
             squares = self._merged(lambda part: part.squares(step, accounting.finite))

@@ -32,8 +32,7 @@ _Sums = dict[VNodeId, QuantizedGradients]
 
 @dataclass(slots=True, kw_only=True)
 class _StepTensors:
-    """A partition's weights, autograd graphs and gradients of one open step. A *run* is one of possibly several computations of a
-    microbatch."""
+    """A partition's weights, autograd graphs and gradients of one open step. A *run* is one attempt at computing a microbatch."""
 
     weights: dict[VNodeId, PublishedWeights]
     over: bool = False
@@ -74,7 +73,7 @@ class ModelPartition:
         self._states: dict[VNodeId, VNodeState] = {}
         self._steps: dict[int, _StepTensors] = {}
         self._changes: Changes = {}
-        self._arrived: dict[int, list[Array]] = {}
+        self._staged: dict[int, list[Array]] = {}
         """Staged pieces of the updater's weight update, by series, until :meth:`apply`."""
 
     # --- states ------------------------------------------------------------------------------------------------
@@ -140,11 +139,11 @@ class ModelPartition:
     def forward(
         self, step: int, run: int, microbatch: int, segment: int, inputs: Sequence[Tensor], valid: Sequence[int]
     ) -> Outputs:
-        now = self._steps[step]
+        open_step = self._steps[step]
         with self._threads:
             outputs, graph = self._whole.forward_of(
                 segment,
-                {vnode: now.reader(vnode) for vnode in now.weights},
+                {vnode: open_step.reader(vnode) for vnode in open_step.weights},
                 inputs,
                 valid,
                 step=step,
@@ -152,23 +151,23 @@ class ModelPartition:
                 training=True,
             )
         if graph is not None:
-            now.graphs[run, segment] = graph
+            open_step.graphs[run, segment] = graph
         return outputs
 
     def backward(
         self, step: int, run: int, microbatch: int, segment: int, grads: Sequence[Tensor]
     ) -> tuple[Sequence[Tensor], bool]:
         """Runs a segment's backward pass. Returns the gradients for earlier segments, and whether the weight gradients are finite so far."""
-        now = self._steps[step]
+        open_step = self._steps[step]
         with self._threads:
-            now.expect_needed()
-            sums = now.runs[run] = now.runs.get(run) or self._new_sums(step)
+            open_step.expect_needed()
+            sums = open_step.runs[run] = open_step.runs.get(run) or self._new_sums(step)
             found = self._whole.programs[segment].backward(
-                now.graphs.pop((run, segment)), grads, weights=sums, microbatch=microbatch
+                open_step.graphs.pop((run, segment)), grads, weights=sums, microbatch=microbatch
             )
             for gradients in sums.values() if segment == self._last else ():
                 while gradients.multiply_one():
-                    now.expect_needed()
+                    open_step.expect_needed()
                 gradients.shrink()
         return found, all(gradients.finite for gradients in sums.values())
 
@@ -179,19 +178,19 @@ class ModelPartition:
 
     def credit(self, step: int, runs: Sequence[int]) -> None:
         """Accumulates the gradients of these runs into the step's open sum."""
-        now = self._steps[step]
-        now.sum = now.sum or self._new_sums(step)
+        open_step = self._steps[step]
+        open_step.sum = open_step.sum or self._new_sums(step)
         for run in runs if self._trained else ():
-            for vnode, gradients in now.runs.pop(run).items():
-                now.sum[vnode].include(gradients)
+            for vnode, gradients in open_step.runs.pop(run).items():
+                open_step.sum[vnode].include(gradients)
 
     def drop(self, step: int, runs: Sequence[int], summed: bool) -> None:
         """Discards the gradients of these runs and, with ``summed``, the open sum."""
-        now = self._steps[step]
+        open_step = self._steps[step]
         for run in runs:
-            now.runs.pop(run, None)
+            open_step.runs.pop(run, None)
         if summed:
-            now.sum = {}
+            open_step.sum = {}
 
     def read_sum(self, step: int, series: int, first: int, end: int) -> Array:
         return self._of_sums(self._steps[step].sum, series).between(first, end)
@@ -212,7 +211,7 @@ class ModelPartition:
             assert isinstance(total, QuantizedGradients)
             if spec.name not in total.numbers:
                 rows = row_count(spec.shape)
-                total.found[spec.name] = state.form(spec.name)
+                total.forms[spec.name] = state.form(spec.name)
                 total.numbers[spec.name] = torch.zeros((rows, spec.elements // rows), dtype=torch.int32)
                 total.squares[spec.name] = torch.zeros(rows, dtype=torch.int64)
             totals[vnode] = total
@@ -237,15 +236,15 @@ class ModelPartition:
 
     def put_update(self, series: int, first: int, values: Array) -> None:
         """Stages a piece of the weight update for :meth:`apply`. The pieces of a series must come in order."""
-        self._arrived[series] = [*(self._arrived[series] if first else ()), values]
+        self._staged[series] = [*(self._staged[series] if first else ()), values]
 
     def apply(self, step: int) -> None:
         del self._steps[step]
-        arrived, self._arrived = self._arrived, {}
+        staged, self._staged = self._staged, {}
         rows = [row_count(spec.shape) for _, spec in self._specs]
-        integers = FlatBuffer(arrived.get(0, ())).split([spec.elements for _, spec in self._specs])
+        integers = FlatBuffer(staged.get(0, ())).split([spec.elements for _, spec in self._specs])
         scales, following = (
-            (torch.from_numpy(each.view(np.float32)) for each in FlatBuffer(arrived.get(series, ())).split(rows))
+            (torch.from_numpy(each.view(np.float32)) for each in FlatBuffer(staged.get(series, ())).split(rows))
             for series in (1, 2)
         )
         for vnode in self._trained:

@@ -59,14 +59,14 @@ class ShardIO:
     def write_sum(self, task: t.WriteSum, microbatches: t.Microbatches, *, finite: bool) -> t.Sliced:
         written, digests = [], []
         for label in labels("sum", task.step, task.slices, microbatches):
-            found = [
+            buffers = [
                 joined([part.read_sum(task.step, series, first, end) for part, first, end in spread.ranges(label)])
                 for series, spread in enumerate(self._sum)
             ]
-            found.append(np.full(1, finite, np.uint8))
-            written.append(self._write(label, found))
+            buffers.append(np.full(1, finite, np.uint8))
+            written.append(self._write(label, buffers))
             if task.digests:
-                typed = zip(found, self._forms(label), strict=True)
+                typed = zip(buffers, self._forms(label), strict=True)
                 digests.append(shards.digest(label, [each.astype(dtype, copy=False) for each, (_, dtype) in typed]))
         return t.Sliced(slices=tuple(written), microbatches=microbatches, digests=tuple(digests))
 
@@ -76,15 +76,15 @@ class ShardIO:
     def _forms(self, label: ShardLabel) -> tuple[BufferSpec, ...]:
         return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.slices, "uint8")
 
-    def add_sum(self, label: ShardLabel, found: Sequence[Array]) -> None:
+    def add_sum(self, label: ShardLabel, buffers: Sequence[Array]) -> None:
         """Adds a shard's quantized gradients and sums of squares to the updater's total gradient."""
         for series, spread in enumerate(self._sum):
-            for part, first, values in spread.pieces(label, found[series]):
+            for part, first, values in spread.pieces(label, buffers[series]):
                 part.add_sum(label.step, series, first, values)
 
     def reduce_shards(self, task: t.AddSlices) -> t.Written | t.Unusable:
         if not task.parts:
-            raise ComputeError("there are no slices to add")
+            raise ComputeError("there are no shards to add")
         covered: set[int] = set()
         for _, microbatches in task.parts:
             expect_new(microbatches, covered)
@@ -93,17 +93,17 @@ class ShardIO:
         for number, ((sha256, microbatches), digest) in enumerate(zip_longest(task.parts, task.digests)):
             label = label_of(task, microbatches)
             try:
-                found = self.read_sum(label, sha256)
+                buffers = self.read_sum(label, sha256)
             except ComputeError as error:
                 return t.Unusable(part=number, reason=str(error))
             # No gradient that is not finite is added to a sum.
-            if not found[2].all() or (digest and shards.digest(label, found) != digest):
+            if not buffers[2].all() or (digest and shards.digest(label, buffers) != digest):
                 return t.Unusable(part=number, reason=f"object {sha256[:12]} is not finite, or not what was signed")
             if total:
-                total[0] += found[0]
-                total[1] += found[1]
-            total = total or found
-            del found  # Its memory is free for the next one.
+                total[0] += buffers[0]
+                total[1] += buffers[1]
+            total = total or buffers
+            del buffers  # Its memory is free for the next one.
         return self._write(label_of(task, tuple(sorted(covered))), total)
 
     # --- updates and weights -----------------------------------------------------------------------------------
@@ -119,10 +119,10 @@ class ShardIO:
         """Stages an update in the partitions, in the smallest dtype, without applying it, so that an invalid shard changes nothing."""
         forms = [(each.count, dtype) for each, dtype in zip(self._update, ("int32", "uint32", "uint32"), strict=True)]
         for label, sha256 in _labelled("update", step, slices):
-            found = self._read(label, sha256, forms)
-            found[0] = smallest(torch.from_numpy(found[0])).numpy()
+            buffers = self._read(label, sha256, forms)
+            buffers[0] = smallest(torch.from_numpy(buffers[0])).numpy()
             for series, spread in enumerate(self._update):
-                for part, first, values in spread.pieces(label, found[series]):
+                for part, first, values in spread.pieces(label, buffers[series]):
                     part.put_update(series, first, values)
 
     def write_weights(self, slices: Sequence[ShardLabel]) -> t.Sliced:
@@ -135,14 +135,14 @@ class ShardIO:
     def read_weights(self, step: int, slices: Sequence[Sha256]) -> None:
         forms = [(spread.count, f"u{size}") for size, spread in self._weights.items()]
         for label, sha256 in _labelled("weights", step, slices):
-            for (size, spread), found in zip(self._weights.items(), self._read(label, sha256, forms), strict=True):
-                for part, first, values in spread.pieces(label, found):
+            for (size, spread), buffers in zip(self._weights.items(), self._read(label, sha256, forms), strict=True):
+                for part, first, values in spread.pieces(label, buffers):
                     part.put_weights(size, first, values)
 
     # --- objects -----------------------------------------------------------------------------------------------
 
-    def _write(self, label: ShardLabel, found: Sequence[Array]) -> t.Written:
-        data = shards.to_bytes(label, found)
+    def _write(self, label: ShardLabel, buffers: Sequence[Array]) -> t.Written:
+        data = shards.to_bytes(label, buffers)
         return t.Written(sha256=put(self._objects, self._session, data), size_bytes=len(data))
 
     def _read(self, label: ShardLabel, sha256: Sha256, forms: Sequence[BufferSpec]) -> list[Array]:

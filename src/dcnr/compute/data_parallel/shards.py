@@ -43,11 +43,11 @@ class ShardLabel:
 
     def __post_init__(self) -> None:
         if not 0 <= self.slice < self.slices <= SHARDS_MOST:
-            raise ComputeError(f"there is no slice {self.slice} of {self.slices}")
+            raise ComputeError(f"there is no shard {self.slice} of {self.slices}")
 
     def __str__(self) -> str:
         whose = " of these microbatches" if self.microbatches else ""
-        return f"slice {self.slice} of {self.slices} of the {self.kind}{whose} of step {self.step}"
+        return f"shard {self.slice} of {self.slices} of the {self.kind}{whose} of step {self.step}"
 
     def line(self) -> bytes:
         return json_bytes([self.kind, self.step, self.slice, self.slices, self.microbatches]) + b"\n"
@@ -96,7 +96,7 @@ class FlatBuffer:
             piece += values[at : at + len(piece)]
 
     def split(self, counts: Sequence[int]) -> Iterator[Array]:
-        """Copies of all elements, in arrays of these lengths."""
+        """Yields copies of the buffer's elements, as consecutive arrays of these lengths."""
         first = 0
         for count in counts:
             yield self.between(first, first + count)

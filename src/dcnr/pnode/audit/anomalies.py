@@ -25,12 +25,12 @@ class AnomalyDetector:
         self._measures: dict[tuple[Way, int], list[TensorMeasure]] = {}
         """Norms and directions by (way, step), for steps whose microbatches have not all arrived."""
         self._bounds: dict[Way, Bounds] = {}
-        self._kept: dict[int, dict[Way, Bounds]] = {}
+        self._saved_bounds: dict[int, dict[Way, Bounds]] = {}
         """Saved bounds for each step with a snapshot, to be restored after a rollback."""
 
     def inherit(self, before: AnomalyDetector, base_step: int) -> None:
         """Restores the bounds that an earlier placement here had after ``base_step``, so that they also apply to a new sender."""
-        kept = before._kept.get(base_step, {})
+        kept = before._saved_bounds.get(base_step, {})
         self._bounds = {way: bounds for way, bounds in kept.items() if way in self._ways}
         self.keep(base_step)
 
@@ -41,12 +41,12 @@ class AnomalyDetector:
     def measured(self, step: int, ways: Sequence[Way], measures: Sequence[TensorMeasure]) -> None:
         """Records the measures of one microbatch, and checks the bounds when those of the step are complete."""
         for way, measure in zip(ways, measures, strict=True):
-            found = self._measures.setdefault((way, step), [])
-            found.append(measure)
-            if len(found) < self._microbatches:
+            of_step = self._measures.setdefault((way, step), [])
+            of_step.append(measure)
+            if len(of_step) < self._microbatches:
                 continue
             del self._measures[way, step]
-            self._bounds[way], reason = self._bounds.get(way, Bounds()).after(found)
+            self._bounds[way], reason = self._bounds.get(way, Bounds()).after(of_step)
             if reason:
                 host, (edge, direction) = self._host, way
                 # It may be lost: it only makes audits more frequent.
@@ -62,5 +62,5 @@ class AnomalyDetector:
 
     def keep(self, step: int) -> None:
         """Saves the current bounds, because a snapshot of ``step`` is being taken."""
-        self._kept[step] = dict(self._bounds)
-        self._kept = {s: self._kept[s] for s in sorted(self._kept)[-KEPT_MOST:]}
+        self._saved_bounds[step] = dict(self._bounds)
+        self._saved_bounds = {s: self._saved_bounds[s] for s in sorted(self._saved_bounds)[-KEPT_MOST:]}

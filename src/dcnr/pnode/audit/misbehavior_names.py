@@ -23,4 +23,4 @@ TEXTS: Mapping[str, str] = {
     "could audit it",
     "colluding": "adds the same noise as all others of this kind, and so confirms their results when it audits them",
 }
-"""By name, as in `dcnr pnode --misbehave`; the subject is the PNode. docs/guides/fault-injection.md has the same texts."""
+"""Description of each misbehavior, by its name in `dcnr pnode --misbehave`. docs/guides/fault-injection.md has the same texts."""

@@ -12,18 +12,7 @@ from itertools import islice
 from dcnr.config import Limits
 from dcnr.flow import Flows
 from dcnr.ids import Sha256
-from dcnr.machine import (
-    Admit,
-    Effect,
-    Fetch,
-    Fetched,
-    Instant,
-    Send,
-    Settle,
-    TensorRef,
-    TransferEvent,
-    TransferFailed,
-)
+from dcnr.machine import Admit, Effect, Fetch, Fetched, Instant, Send, Settle, TensorRef, TransferEvent, TransferFailed
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.memory import contributor_bytes
@@ -54,7 +43,7 @@ class ContributorSession:
         now: Callable[[], Instant],
         identity: SumSigner | None,
     ) -> None:
-        """Raises errors of :mod:`dcnr.errors`, ``ValueError``, ``KeyError`` and ``TypeError`` if the ticket cannot be used."""
+        """Parses a contributor's ticket. Raises ``DCNRError``, ``ValueError``, ``KeyError`` or ``TypeError`` if it cannot be used."""
         self.ticket = ticket
         self.record = Record.from_bytes(ticket.record)
         self.network = self.record.computed(analyse(from_canonical_json(ticket.definition)))
@@ -232,11 +221,7 @@ class ContributorSession:
             self._out += release_shards(self.ticket.session)
         self._clear()
         if reason:
-            self._refuse(reason)
-
-    def _refuse(self, reason: str) -> None:
-        self.refusal = reason
-        self._report()
+            self._report()
 
     # --- reconciliation -------------------------------------------------------------------------------------
 

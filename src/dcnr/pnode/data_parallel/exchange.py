@@ -38,7 +38,6 @@ class ShardExchange:
     def __init__(
         self, contributor: ExchangeClient, ids: Ids, out: list[Effect], flows: Flows, max_uploads: int
     ) -> None:
-        """``max_uploads``: so many slices are sent at a time."""
         self._max_uploads = max_uploads
         self._contributor = contributor
         self._shared = tasks.shared(contributor.ticket.session)

@@ -8,9 +8,10 @@ from functools import partial
 
 from dcnr.machine import Member
 from dcnr.model.group_partition import Capacity, VNodes, cut
-from dcnr.model.memory import contributor_bytes, mb, memory
+from dcnr.model.memory import contributor_bytes, mb
 from dcnr.model.network import Network
 from dcnr.pnode.data_parallel.tasks import Share
+from dcnr.pnode.hosting.assignment import hosted_bytes
 from dcnr.protocol.messages import Capabilities
 from dcnr.session.recipe import Recipe
 
@@ -67,23 +68,10 @@ class MachineGroup:
         if not self.members:
             return "near machines can hold the model as a group (dcnr join --lead)"
         lent = sum(member.memory_bytes for member in self.members)
-        return f"its VNodes do not fit with the {mb(lent)} of the members of this group either"
+        return f"its VNodes do not fit with the {mb(lent)} of the other machines of this group either"
 
 
 def _needed_bytes(network: Network, recipe: Recipe, updates: bool, window: int, vnodes: VNodes, threads: int) -> int:
-    rows, delay, chosen = recipe.rows, recipe.delay, recipe.optimizer
+    rows, delay = recipe.rows, recipe.delay
     total = contributor_bytes(network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay)
-    if updates:
-        total += memory(
-            network,
-            vnodes,
-            rows=rows,
-            window=1,
-            training=True,
-            delay=delay,
-            optimizer=chosen.kind,
-            momentum=chosen.momentum,
-            weight_gradients=recipe.weight_gradients,
-            gradient_bits=recipe.gradient_bits,
-        ).total
-    return total
+    return total + (hosted_bytes(network, recipe, vnodes, rows, window=1, training=True) if updates else 0)

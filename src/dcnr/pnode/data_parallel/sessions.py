@@ -8,12 +8,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError
 from dcnr.flow import Flows
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId
-from dcnr.machine import (
-    Delete,
-    Effect,
-    Instant,
-    Send,
-)
+from dcnr.machine import Delete, Effect, Instant, Send
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.contributor import ContributorSession
 from dcnr.pnode.data_parallel.local_step import SumSigner

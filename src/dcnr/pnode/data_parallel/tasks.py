@@ -2,7 +2,7 @@
 
 :class:`dcnr.runtime.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Credits and sums of a
 finished step have no effect, and do not fail. Objects are files in the home, named by their sha256: states under the session; gradient
-sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SLICES_MOST`` shards (*slices*).
+sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SHARDS_MOST`` shards (*slices*).
 """
 
 from __future__ import annotations

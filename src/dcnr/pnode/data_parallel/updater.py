@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from dcnr.errors import Refused
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.machine import HUNG, Admit, Delete, Download, Effect, Handle, Obtain
+from dcnr.machine import HUNG, Admit, Delete, Handle, Obtain
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
@@ -28,13 +28,12 @@ from dcnr.protocol.ranges import microbatches
 class UpdaterStateLoader(StateLoader):
     """Downloads all state objects into the home, for the worker process to load. ``open`` is called when they are there."""
 
+    _download_effect = Obtain
+
     def __init__(self, host: Assignment, receipts: Receipts, open: Callable[[], None]) -> None:
         super().__init__(host, receipts, lambda vnode: None)
         self._missing = set(host.states)
         self._open = open
-
-    def _getting(self, download: Download) -> Effect:
-        return Obtain(**{name: getattr(download, name) for name in Download.__slots__})
 
     def kept(self, id: int, sha256: Sha256, size_bytes: int) -> None:
         self._arrived(self._downloads.pop(id))

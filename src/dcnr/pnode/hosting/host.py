@@ -9,9 +9,8 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
-from dcnr.model.memory import memory
 from dcnr.pnode.audit.receipts import Receipts
-from dcnr.pnode.hosting.assignment import Assignment
+from dcnr.pnode.hosting.assignment import Assignment, hosted_bytes
 from dcnr.pnode.hosting.loading import StateLoader
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.pipeline.outbox import Outbox
@@ -35,19 +34,9 @@ class Host(Assignment):
 
     def needed_bytes(self) -> int:
         """Estimates the memory that the hosted VNodes need."""
-        tickets, recipe = self.tickets, self.recipe
-        return memory(
-            self.network,
-            [place.vnode for place in tickets.placement if place.peer == self.me],
-            rows=tickets.rows,
-            window=tickets.window,
-            training=not tickets.serving,
-            delay=recipe.delay,
-            optimizer=recipe.optimizer.kind,
-            momentum=recipe.optimizer.momentum,
-            weight_gradients=recipe.weight_gradients,
-            gradient_bits=recipe.gradient_bits,
-        ).total
+        tickets = self.tickets
+        vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
+        return hosted_bytes(self.network, self.recipe, vnodes, tickets.rows, tickets.window, training=not self.serving)
 
     def fit(self, available_bytes: int) -> None:
         """Lets the host adjust ``reserved_bytes`` to the available memory, before the ticket is accepted."""

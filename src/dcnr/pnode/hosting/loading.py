@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from dcnr.ids import VNodeId
-from dcnr.machine import Download, Effect, Handle, Release
+from dcnr.machine import Download, Handle, ObjectTransfer, Release
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
@@ -16,6 +16,8 @@ from dcnr.protocol import messages as m
 
 class StateLoader:
     """Downloads and loads the states of one host. ``loaded`` is called with each VNode whose state is ready."""
+
+    _download_effect: type[ObjectTransfer] = Download
 
     def __init__(self, host: Assignment, receipts: Receipts, loaded: Callable[[VNodeId], None]) -> None:
         self._host = host
@@ -43,7 +45,7 @@ class StateLoader:
         host, ref = self._host, self._host.states[vnode].ref
         download = host.ids.next()
         self._downloads[download] = vnode
-        effect = Download(
+        effect = self._download_effect(
             id=download,
             peer=ref.holder[0].peer if ref.holder else host.owner,
             session=host.stored_in,
@@ -52,10 +54,7 @@ class StateLoader:
             token=ref.token,
             address=",".join(ref.holder[0].addresses) if ref.holder else "",
         )
-        host.out.append(self._getting(effect))
-
-    def _getting(self, download: Download) -> Effect:
-        return download
+        host.out.append(effect)
 
     def owns(self, id: int) -> bool:
         return id in self._downloads

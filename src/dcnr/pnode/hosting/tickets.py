@@ -262,7 +262,7 @@ class Hosts(dict[SessionId, Host]):
             instance = fence.instance if fence else 0
             failed = await self._raise_fence(session, epoch, message.owner, instance) is not None
             if failed or self._fence.is_stale(session, epoch):
-                return  # The question will be repeated, or a newer owner asks.
+                return  # The owner will retry, or a newer owner asks.
             host = self.get(session)
         if host is not None and not host.accepted and host.epoch == epoch:
             return  # The owner has sent its own tickets meanwhile.
@@ -275,8 +275,7 @@ class Hosts(dict[SessionId, Host]):
             host.adopt(message)
 
     def void(self, orchestrators: Collection[str]) -> None:
-        """Lifts the fences and drops the hosts of orchestrators that were removed from the charter. ``orchestrators`` are the remaining
-        keys."""
+        """Lifts the fences and drops the hosts of all orchestrators but those with these keys, which remain in the charter."""
         for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
             self._replicas_held.pop(session, None)
             if (host := self.get(session)) is not None:
@@ -304,7 +303,7 @@ class Hosts(dict[SessionId, Host]):
             ]
         instance = fence.instance if fence is not None and epoch > fence.epoch else None
         if instance is not None and await self._raise_fence(session, epoch, peer, instance) is not None:
-            return  # The question will be repeated.
+            return  # The owner will retry.
         self._out.append(Send(peer=peer, message=m.Withdrawn(session=session, epoch=epoch, before=message.before)))
 
     def newest(self, session: SessionId) -> int:

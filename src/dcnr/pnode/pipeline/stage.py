@@ -94,11 +94,11 @@ class StageScheduler:
 
     def _microbatch(self, step: int, microbatch: int) -> InFlightMicrobatch:
         key = (step, microbatch)
-        found = self._microbatches.get(key)
-        if found is None:
-            found = InFlightMicrobatch(parts={index: SegmentPass() for index in self._host.segments})
-            self._microbatches[key] = found
-        return found
+        in_flight = self._microbatches.get(key)
+        if in_flight is None:
+            in_flight = InFlightMicrobatch(parts={index: SegmentPass() for index in self._host.segments})
+            self._microbatches[key] = in_flight
+        return in_flight
 
     # --- what arrives ---------------------------------------------------------------------------------------
 
