@@ -19,18 +19,20 @@ import torch
 
 from dcnr.compute.module import to_torch
 from dcnr.data import text
-from dcnr.devtools.bench import data as bench_data
-from dcnr.devtools.bench import data_text as bench_data_text
-from dcnr.devtools.bench import finetune as bench_finetune
-from dcnr.devtools.bench import gradients as bench_gradients
-from dcnr.devtools.bench import head as bench_head
-from dcnr.devtools.bench import link as bench_link
-from dcnr.devtools.bench import membership as bench_membership
-from dcnr.devtools.bench import mirror as bench_mirror
-from dcnr.devtools.bench import overhead as bench_overhead
-from dcnr.devtools.bench import placement as bench_placement
-from dcnr.devtools.bench import segment
-from dcnr.devtools.bench import train as bench_train
+from dcnr.devtools.bench import (
+    data,
+    data_text,
+    finetune,
+    gradients,
+    head,
+    link,
+    membership,
+    mirror,
+    overhead,
+    placement,
+    segment,
+    train,
+)
 from dcnr.devtools.bench.stage import stage
 from dcnr.devtools.bench.train import Samples, Stage, ask, child, memory, split
 from dcnr.errors import ComputeError, Unavailable, UsageError
@@ -97,9 +99,9 @@ def test_memory_is_compared_at_the_peak_of_sessions_that_were_placed_alike() -> 
 
 @pytest.fixture
 def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_train, "BATCH", 4)
-    monkeypatch.setattr(bench_train, "DROPPED", 1)
-    monkeypatch.setattr(bench_train, "MEASURED", 2)
+    monkeypatch.setattr(train, "BATCH", 4)
+    monkeypatch.setattr(train, "DROPPED", 1)
+    monkeypatch.setattr(train, "MEASURED", 2)
 
 
 def written(folder: Path, definitions: list[Definition]) -> list[Path]:
@@ -124,7 +126,7 @@ def request(microbatches: int, **more: object) -> str:
 def test_pipelining_trains_both_stages_with_any_number_of_microbatches(tmp_path: Path) -> None:
     (tmp_path / "requests").write_text(request(2) + request(4))
     command = [sys.executable, "-m", "tests.cli.ranks", tmp_path, *written(tmp_path, halves())]
-    subprocess.run(command, check=True, cwd=ROOT, env=os.environ | {"GLOO_SOCKET_IFNAME": bench_train.loopback()})
+    subprocess.run(command, check=True, cwd=ROOT, env=os.environ | {"GLOO_SOCKET_IFNAME": train.loopback()})
     for rank in range(2):
         answers = [json.loads(line) for line in (tmp_path / f"answers-{rank}").read_text().splitlines()]
         assert [len(samples) for samples in answers] == [2, 2]
@@ -162,12 +164,12 @@ def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.Mo
     if importlib.util.find_spec("transformers") is None:
         pytest.skip("transformers not installed: pip install -e '.[clients]'")
     small = {"n_layer": 1, "n_embd": 8, "n_head": 2, "vocab_size": 40, "bos_token_id": 0, "eos_token_id": 0}
-    monkeypatch.setattr(bench_finetune, "MODEL", bench_finetune.MODEL | small)
-    monkeypatch.setattr(bench_finetune, "THREADS", 1)
-    (line,) = bench_finetune.measure(2)
+    monkeypatch.setattr(finetune, "MODEL", finetune.MODEL | small)
+    monkeypatch.setattr(finetune, "THREADS", 1)
+    (line,) = finetune.measure(2)
     assert (line["bench"], line["figure"], line["unit"]) == ("finetune", "of_transformers", "ratio")
     ours, theirs = line["samples"]["network"], line["samples"]["baseline"]
-    assert len(ours) == len(theirs) == 2 * bench_finetune.MEASURED
+    assert len(ours) == len(theirs) == 2 * finetune.MEASURED
     assert line["value"] == round(median(ours) / median(theirs), 4)
     assert line["holds"] == (line["value"] >= 0.95)
 
@@ -175,15 +177,15 @@ def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.Mo
 def test_finetuning_is_not_compared_without_transformers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None)
     with pytest.raises(Unavailable, match="pip install transformers"):
-        next(bench_finetune.measure(1))
+        next(finetune.measure(1))
 
 
 @pytest.mark.trial
 def test_the_heads_line_compares_both_forms(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every figure of one process each; the rewritten form never holds the logits, so it needs less on any machine."""
-    monkeypatch.setattr(bench_head, "ROWS", 1)
-    monkeypatch.setattr(bench_head, "DIM", 64)
-    (line,) = bench_head.measure(1)
+    monkeypatch.setattr(head, "ROWS", 1)
+    monkeypatch.setattr(head, "DIM", 64)
+    (line,) = head.measure(1)
     assert (line["bench"], line["figure"], line["unit"]) == ("head", "tied_head_memory", "ratio")
     (written,), (run,) = line["samples"]["written"], line["samples"]["run"]
     assert line["value"] == round(run / written, 4)
@@ -193,9 +195,9 @@ def test_the_heads_line_compares_both_forms(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.trial
 def test_gradients_lines_compare_losses_of_the_same_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_gradients, "MICROBATCHES", 4)
-    monkeypatch.setattr(bench_gradients, "VOCABULARY", 200)
-    lines = list(bench_gradients.measure(1, steps=6))
+    monkeypatch.setattr(gradients, "MICROBATCHES", 4)
+    monkeypatch.setattr(gradients, "VOCABULARY", 200)
+    lines = list(gradients.measure(1, steps=6))
     assert [line["figure"].partition("_")[0] for line in lines] == ["adamw"] * 4 + ["muon"] * 4
     for line in lines:
         (rounded,), (exact,) = line["samples"].values()
@@ -208,8 +210,8 @@ def test_gradients_lines_compare_losses_of_the_same_seed(monkeypatch: pytest.Mon
 def test_mirrors_lines_compare_two_networks_that_train_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     model = {"layers": 1, "dim": 16, "heads": 2, "vocab": 64, "context": CONTEXT}
     for name, value in {"MODEL": model, "THREADS": (1,), "DROPPED": 2, "STEPS": 6, "CHECKPOINT_EVERY": 4}.items():
-        monkeypatch.setattr(bench_mirror, name, value)
-    speed, processor, size = bench_mirror.measure(1)
+        monkeypatch.setattr(mirror, name, value)
+    speed, processor, size = mirror.measure(1)
     (sample,) = speed["samples"]
     assert (speed["value"], speed["standard_error"]) == (round(sample["without_s"] / sample["with_s"], 4), None)
     assert processor["figure"] == "processor_time"
@@ -218,24 +220,24 @@ def test_mirrors_lines_compare_two_networks_that_train_in_turns(monkeypatch: pyt
 
 
 def test_placements_line_is_of_a_problem_that_is_solved(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_placement, "VNODES", 12)
-    monkeypatch.setattr(bench_placement, "PNODES", 6)
-    assert len(bench_placement.a_problem().network.vnodes) == 12
-    (line,) = bench_placement.measure(3)
+    monkeypatch.setattr(placement, "VNODES", 12)
+    monkeypatch.setattr(placement, "PNODES", 6)
+    assert len(placement.a_problem().network.vnodes) == 12
+    (line,) = placement.measure(3)
     assert set(line) == {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
     assert (line["bench"], line["unit"], len(line["samples"])) == ("placement", "s", 3)
     assert line["value"] == round(sorted(line["samples"])[1], 4)
     assert line["holds"] == (line["value"] < line["goal"])
     assert line["against"].startswith("12 VNodes in a chain, 6 PNodes")
-    monkeypatch.setattr(bench_placement, "MEMORY_BYTES", 1 << 10)
+    monkeypatch.setattr(placement, "MEMORY_BYTES", 1 << 10)
     with pytest.raises(ComputeError, match=r"nothing was placed: .* are missing"):
-        bench_placement.measure(1)
+        placement.measure(1)
 
 
 def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_membership, "SIZES_S", {20: 300.0})
-    monkeypatch.setattr(bench_membership, "CHURN_PER_HOUR", 10.0)
-    lines = {line["figure"]: line for line in bench_membership.measure(2)}
+    monkeypatch.setattr(membership, "SIZES_S", {20: 300.0})
+    monkeypatch.setattr(membership, "CHURN_PER_HOUR", 10.0)
+    lines = {line["figure"]: line for line in membership.measure(2)}
     assert list(lines) == ["detection_median", "detection_p99", "false_positives", "sent_mean", "sent_most"]
     assert all(line["against"].startswith("20 simulated peers, 5 of them orchestrators") for line in lines.values())
     assert len(lines["detection_median"]["samples"]) >= 50
@@ -245,7 +247,7 @@ def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.Monkey
 
 
 def test_csv_lines_compare_with_pyarrow_in_time_and_memory() -> None:
-    found = {line["figure"]: line for line in bench_data.tables(1, rows=50_000)}
+    found = {line["figure"]: line for line in data.tables(1, rows=50_000)}
     assert list(found) == ["csv_time", "csv_time_without_pyarrow", "csv_memory", "csv_memory_without_pyarrow"]
     for line in found.values():
         assert set(line) == {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
@@ -258,14 +260,14 @@ def test_csv_lines_compare_with_pyarrow_in_time_and_memory() -> None:
 def test_text_lines_compare_with_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
     corpus = text.python_corpus()[::20]
     monkeypatch.setattr(text, "python_corpus", lambda: corpus)
-    monkeypatch.setattr(bench_data_text, "SIZES_MB", (1,))
-    speed, memory = bench_data_text.text(1)
+    monkeypatch.setattr(data_text, "SIZES_MB", (1,))
+    speed, memory = data_text.text(1)
     (mine,), (theirs,) = speed["samples"].values()
     assert speed["value"] == pytest.approx(mine / theirs, abs=1e-3)
     assert speed["holds"] == (speed["value"] >= 0.8)
     assert (memory["unit"], [memory["value"]]) == ("bytes", memory["samples"]["network"])
     assert 10_000_000 < memory["value"] < 300_000_000
-    (rows,) = bench_data_text.served(1)
+    (rows,) = data_text.served(1)
     assert [rows["value"]] == rows["samples"]["network"]
     assert rows["value"] > 0
 
@@ -274,8 +276,8 @@ def test_text_lines_compare_with_the_library(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_the_link_benchmark_tells_its_share_of_the_line_and_the_longest_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_link, "TENSOR_S", 0.2)
-    used, wait = bench_link.measure(2, "8M")
+    monkeypatch.setattr(link, "TENSOR_S", 0.2)
+    used, wait = link.measure(2, "8M")
     assert (used["bench"], used["figure"], used["goal"], len(used["samples"])) == ("link", "utilization", 0.9, 2)
     assert used["holds"] == (used["value"] >= 0.9)
     assert 0 < used["value"] <= 1.1
@@ -286,24 +288,24 @@ def test_the_link_benchmark_tells_its_share_of_the_line_and_the_longest_wait(mon
     ("text", "bits_per_s"), [("1M", 1e6), ("2.5M", 2.5e6), ("100k", 1e5), ("1G", 1e9), ("56000", 56e3)]
 )
 def test_a_rate_is_read_in_bits(text: str, bits_per_s: float) -> None:
-    assert bench_link.parse_rate(text) == bits_per_s
+    assert link.parse_rate(text) == bits_per_s
 
 
 @pytest.mark.parametrize("text", ["", "M", "fast", "0", "-1M", "9k", "2G", "1MiB", "1.2.3M", "nan"])
 def test_an_invalid_rate_is_refused(text: str) -> None:
     with pytest.raises(UsageError, match="1M for 1 Mbit/s"):
-        bench_link.parse_rate(text)
+        link.parse_rate(text)
 
 
 def test_only_the_measured_steps_count_as_overhead() -> None:
     def steps() -> Iterator[StepDone]:
-        for step in (1, bench_overhead.FIRST_STEPS, bench_overhead.FIRST_STEPS + bench_overhead.STEPS):
+        for step in (1, overhead.FIRST_STEPS, overhead.FIRST_STEPS + overhead.STEPS):
             begun = time.process_time()
             while time.process_time() < begun + 0.05:  # The system counts in hundredths of a second.
                 pass
             yield StepDone(step=step, loss=0.0, learning_rate=0.0, grad_scale=1.0, tokens=1)
 
     run: Any = steps()
-    shares = bench_overhead._shares(run, {"this": [os.getpid()], "twice": 2 * [os.getpid()], "none": []})
+    shares = overhead._shares(run, {"this": [os.getpid()], "twice": 2 * [os.getpid()], "none": []})
     assert shares["none"] == 0.0
     assert 0.0 < shares["this"] < shares["twice"]

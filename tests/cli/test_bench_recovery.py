@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
-from dcnr.devtools.bench import recovery as bench_recovery
+from dcnr.devtools.bench import recovery
 from dcnr.devtools.bench.recovery import (
     Following,
     Loss,
@@ -44,7 +44,7 @@ def test_a_regain_may_take_three_seconds_and_two_steps() -> None:
         assert set(regain) == set(lost) == FIELDS
         assert (regain["bench"], regain["value"], regain["goal"], regain["holds"]) == ("recovery", slowest, 3.5, holds)
         assert [part["regain_s"] for part in regain["samples"]["losses"]] == [1.0, slowest, 9.0]
-        assert lost["value"] == pytest.approx(bench_recovery.PNODES * (slowest - 0.1))
+        assert lost["value"] == pytest.approx(recovery.PNODES * (slowest - 0.1))
         assert lost["holds"] is None
 
 
@@ -85,7 +85,7 @@ def test_real_deaths_and_a_real_checkpoint_are_measured(tmp_path: Path) -> None:
         assert sum(a != b.pid for a, b in zip(before, local.pnodes, strict=True)) == 1
         assert list(loss.phases_ms) == ["detected", "decided", "logged", "ticketed", "loaded", "regained"]
         assert loss.regain_s > loss.step_s > 0
-        assert loss.steps_after_commit % bench_recovery.CHECKPOINT_EVERY == 6
+        assert loss.steps_after_commit % recovery.CHECKPOINT_EVERY == 6
         owners = [child.pid for child in local.orchestrators]
         seconds, steps = kill_owner(local, following)
         assert seconds > 0

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.config import LIMITS
-from dcnr.devtools.sim.membership import Community, Peer
+from dcnr.devtools.sim.membership import Peer, SimulatedCommunity
 from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
@@ -26,16 +26,16 @@ SETTLED_S = 30.0
 MOST_BYTES_PER_S = 4000
 
 
-def grown(pnodes: int, *, orchestrators: int, seed: int, loss: float, hostile: int = 0) -> Community:
+def grown(pnodes: int, *, orchestrators: int, seed: int, loss: float, hostile: int = 0) -> SimulatedCommunity:
     """A community that has started within 15 s, and has come to rest."""
-    community = Community(orchestrators=orchestrators, seed=seed, loss=loss)
+    community = SimulatedCommunity(orchestrators=orchestrators, seed=seed, loss=loss)
     for number in range(pnodes):
         community.after(15 * community.random.random(), lambda bad=number < hostile: community.start(hostile=bad))
     community.run(15 + SETTLED_S)
     return community
 
 
-def strangers(community: Community) -> set[PeerId]:
+def strangers(community: SimulatedCommunity) -> set[PeerId]:
     """Peers that an orchestrator counts as alive, and that never existed."""
     counted = {record.peer for peer in community.orchestrators for record in peer.gossip.living()}
     return counted - set(community.peers)
@@ -68,7 +68,7 @@ def test_all_peers_are_known_whatever_happens() -> None:
 
 def test_the_community_survives_its_bootstrap_nodes_and_every_restart() -> None:
     """With real keys. The orchestrators of the invite are gone for good, and everybody else moves to another address."""
-    community = Community(
+    community = SimulatedCommunity(
         orchestrators=3,
         seed=2,
         loss=0.05,

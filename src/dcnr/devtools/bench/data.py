@@ -8,7 +8,6 @@ that of the loaded libraries.
 from __future__ import annotations
 
 import json
-import resource
 import subprocess
 import sys
 import tempfile
@@ -20,7 +19,8 @@ from typing import Any
 
 import numpy as np
 
-from dcnr.devtools.bench import data_text as bench_data_text
+from dcnr.devtools.bench import data_text
+from dcnr.devtools.bench.measuring import peak_bytes
 
 ROWS = 1_000_000
 READERS = ("dcnr", "pyarrow", "python")
@@ -30,8 +30,8 @@ READERS = ("dcnr", "pyarrow", "python")
 def measure(rounds: int) -> Iterator[dict[str, Any]]:
     """Yield figures as they become known, as JSON data."""
     yield from tables(rounds)
-    yield from bench_data_text.text(rounds)
-    yield from bench_data_text.served(rounds)
+    yield from data_text.text(rounds)
+    yield from data_text.served(rounds)
 
 
 def tables(rounds: int, rows: int = ROWS) -> Iterator[dict[str, Any]]:
@@ -90,16 +90,6 @@ def read(reader: str, path: Path) -> dict[str, float]:
     seconds = time.perf_counter() - start
     assert kept
     return {"seconds": seconds, "bytes": peak_bytes() - before}
-
-
-def peak_bytes() -> int:
-    """The peak of this process's memory."""
-    status = Path("/proc/self/status")
-    if not status.exists():
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    # On Linux, getrusage() includes the process that started this one.
-    (line,) = (line for line in status.read_text().splitlines() if line.startswith("VmHWM:"))
-    return int(line.split()[1]) * 1024
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ from typing import Any
 import numpy as np
 
 from dcnr.cli.show.output import warn
+from dcnr.devtools.bench.measuring import peak_bytes
 
 SIZES_MB = (10, 100, 1000)
 ROUNDS_OF_MB = 100
@@ -188,8 +189,6 @@ def encode(file: str, tokenizer: str) -> tuple[int, float]:
 
 
 def main(side: str, file: str, tokenizer: str) -> None:
-    from dcnr.devtools.bench.data import peak_bytes
-
     size, seconds = prepare(file, tokenizer) if side == "network" else encode(file, tokenizer)
     sys.stdout.write(json.dumps({"bytes": size, "seconds": seconds, "peak_bytes": peak_bytes()}) + "\n")
 

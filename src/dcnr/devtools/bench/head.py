@@ -13,7 +13,7 @@ from typing import Any
 import psutil
 
 from dcnr.cli.processes.recomputing import run_child
-from dcnr.devtools.bench.data import peak_bytes
+from dcnr.devtools.bench.measuring import peak_bytes
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4

@@ -8,7 +8,7 @@ from __future__ import annotations
 from statistics import median, quantiles
 from typing import Any
 
-from dcnr.devtools.sim.membership import Community
+from dcnr.devtools.sim.membership import SimulatedCommunity
 
 SIZES_S = {100: 7200.0, 1000: 900.0, 10_000: 120.0}
 """Numbers of peers, and how long each community is observed: some 60 to 100 peers are lost in this time."""
@@ -30,7 +30,7 @@ def _figures(size: int, rounds: int) -> list[dict[str, Any]]:
     mistakes: list[float] = []
     bytes_per_s: list[float] = []
     for seed in range(rounds):
-        community = Community(orchestrators=ORCHESTRATORS, seed=seed, loss=LOSS, slow=SLOW)
+        community = SimulatedCommunity(orchestrators=ORCHESTRATORS, seed=seed, loss=LOSS, slow=SLOW)
         for _ in range(size - ORCHESTRATORS):
             community.after(JOINING_S * community.random.random(), community.start)
         community.run(JOINING_S + SETTLED_S)

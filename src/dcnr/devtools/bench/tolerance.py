@@ -29,7 +29,6 @@ difference is the complete rounding error of a result, whatever the kernels: tha
 PRECISIONS = ("float64", "float32", "bf16")
 TRAINED_STEPS: Mapping[str, int] = {"deep": 2, "wide": 2, "llama": 2, "images": 5, "fitted": 60}
 """Networks, and how long they are trained. The last one then knows its data, so that its loss is small."""
-ROWS = 4
 RESULTS, TENSORS = 1_000_000, 8
 """Simulated audits, and what is compared in each of them."""
 DETECTED = 0.99

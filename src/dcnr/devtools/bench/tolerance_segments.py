@@ -15,7 +15,6 @@ from dcnr.compute.deviation import deviation
 from dcnr.compute.library import valid_targets
 from dcnr.compute.segment_program import SegmentProgram
 from dcnr.compute.state import VNodeState
-from dcnr.devtools.bench.tolerance import ROWS
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -25,6 +24,7 @@ from dcnr.session.columns import reading
 from dcnr.session.recipe import AdamW, Recipe
 from dcnr.trust.tolerance import tolerance
 
+ROWS = 4
 Key = tuple[int, int, Direction, int]
 """Number of parts, microbatch, direction, edge."""
 Sent = tuple[Segment, Key, float, Tensor]

@@ -18,8 +18,7 @@ from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limi
 from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
-from dcnr.membership import community as membership
-from dcnr.membership.community import ORCHESTRATOR
+from dcnr.membership.community import ORCHESTRATOR, Community
 from dcnr.membership.discovery import REMEMBERED, Candidate, remembered_bytes
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
@@ -51,7 +50,7 @@ def verify_cheaply(key: bytes, signature: bytes, data: bytes) -> bool:
     return hashlib.blake2b(data, key=key[:64], digest_size=64).digest() == signature
 
 
-class SharedCommunity(membership.Community):
+class SharedCommunity(Community):
     """What all peers know of their community. Records are decoded once for all, which saves most of the memory."""
 
     def __init__(self, charters: Charters, verify: Verify) -> None:
@@ -119,7 +118,7 @@ class Peer:
         return self.record.peer
 
 
-class Community:
+class SimulatedCommunity:
     """``orchestrators`` is the number of those that the charter names; they are started first, and PNodes know the addresses of
     the first two. ``loss`` is the share of messages that get lost, ``slow`` that of PNodes on busy machines."""
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.devtools.sim.model import ModelExecutor
@@ -13,11 +14,8 @@ from dcnr.devtools.sim.tensors import Table
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.pnode.tasks import Task
-from dcnr.protocol.messages import Capabilities, Descriptor
+from dcnr.protocol.messages import Capabilities, Descriptor, ServeModel
 from dcnr.session.lineage import Lineage
-
-if TYPE_CHECKING:
-    from dcnr.devtools.sim.servings import Serving
 
 Reply = Callable[[Any, bool], None]
 """Gets an answer to a call, and whether it is the last one."""
@@ -36,6 +34,20 @@ class Start:
     seed: int
     clock_s: float
     """The monotonic clock of the process at the start of the world."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Serving:
+    """A process that answers."""
+
+    model: ServeModel
+    ready: bool = False
+    stopping: bool = False
+    tokens: tuple[str, ...] = ()
+    open: int = 0
+    waiting: int = 0
+    steps: dict[asyncio.Future[None], None] = field(default_factory=dict)
+    """What open answers wait for."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from dcnr import machine as e
 from dcnr.devtools.sim.community import signer_of
-from dcnr.devtools.sim.process import Process
+from dcnr.devtools.sim.process import Process, Serving
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, Unavailable, Unreachable
 from dcnr.membership.identity import sign
@@ -37,20 +37,6 @@ def receipt(process: Process, question: m.Ask, tokens: Sequence[int]) -> Respons
 def signed(receipt: ResponseReceipt) -> m.Signed:
     """By its PNode."""
     return sign(signer_of(receipt.peer), ANSWER, receipt.to_bytes())
-
-
-@dataclass(slots=True, kw_only=True, eq=False)
-class Serving:
-    """A process that answers."""
-
-    model: m.ServeModel
-    ready: bool = False
-    stopping: bool = False
-    tokens: tuple[str, ...] = ()
-    open: int = 0
-    waiting: int = 0
-    steps: dict[asyncio.Future[None], None] = field(default_factory=dict)
-    """What open answers wait for."""
 
 
 class Servings:
