@@ -5,7 +5,7 @@ import importlib.util
 import pytest
 
 import dcnr
-from dcnr.devtools.bench import answer_times, answering, serve
+from dcnr.devtools.bench import serve, serve_latency, serve_load
 from dcnr.errors import UsageError
 
 TINY = {
@@ -71,18 +71,18 @@ def test_an_unknown_part_is_refused():
     ],
 )
 def test_streams_that_are_not_whole_count_as_errors(status, events, failure):
-    assert answering.stream_failure(status, "".join(f": alive\n\ndata: {event}\n\n" for event in events)) == failure
+    assert serve_load.stream_failure(status, "".join(f": alive\n\ndata: {event}\n\n" for event in events)) == failure
 
 
 def test_streams_arrive_from_real_pnodes():
-    (line,) = answering.streams(answering.tiny(), 40, tokens=3)
+    (line,) = serve_load.streams(serve_load.tiny(), 40, tokens=3)
     assert (line["value"], line["samples"]) == (0, [])
 
 
 @pytest.mark.trial
 def test_first_tokens_and_answers_beside_training_are_timed():
     trained = dcnr.templates.gpt(layers=1, dim=16, heads=2, vocab=300, context=16)
-    *firsts, beside = answer_times.times(answering.tiny(), trained, 1, tokens=8, threads=1)
+    *firsts, beside = serve_latency.times(serve_load.tiny(), trained, 1, tokens=8, threads=1)
     names = [line["figure"].removeprefix("first_token_") for line in firsts]
     assert names == ["with_loading", "after_16", "after_256", "in_a_conversation"]
     assert {name: len(speeds) for name, speeds in beside["samples"].items()} == {"idle": 1, "training": 1}
@@ -90,7 +90,7 @@ def test_first_tokens_and_answers_beside_training_are_timed():
 
 @pytest.mark.trial
 def test_hops_are_timed_with_a_model_on_one_two_and_three_pnodes():
-    two, three = answer_times.hops(answer_times.divisible(), 1, tokens=4)
+    two, three = serve_latency.hops(serve_latency.divisible(), 1, tokens=4)
     assert (set(two["samples"]), set(three["samples"])) == ({"pnodes_1", "pnodes_2"}, {"pnodes_1", "pnodes_3"})
 
 
@@ -104,12 +104,12 @@ def test_speeds_are_compared_round_by_round():
 
 
 def test_memory_is_measured_in_every_process():
-    (line,) = answering.growth(answering.tiny(), 20)
+    (line,) = serve_load.growth(serve_load.tiny(), 20)
     assert set(line["samples"]) == {"orchestrator", "pnode-0", "gateway", "answers-0"}
     assert all(min(sizes) > 1_000_000 for sizes in line["samples"].values())
 
 
 @pytest.mark.trial
 def test_an_answer_pauses_when_its_pnode_is_killed():
-    (line,) = answering.pauses(answering.tiny(), 1)
+    (line,) = serve_load.pauses(serve_load.tiny(), 1)
     assert 0 < line["value"] < 60

@@ -17,8 +17,8 @@ from dcnr.cli.show.display import follow
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.client.validation import Validation
+from dcnr.devtools.faults.demo_run import Facts
 from dcnr.devtools.faults.screen import PNodeRow, Screen, summarise
-from dcnr.devtools.faults.story import Facts
 from dcnr.ids import SessionId
 from dcnr.protocol.messages import NodeInfo
 from dcnr.session.events import (

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.devtools.sim import community, servings
+from dcnr.devtools.sim import community, replicas
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.releases import a_release
 from dcnr.model.analysis import analyse
@@ -47,13 +47,13 @@ class Town(Stage):
         question = m.Ask(serving=replica.serving, token="", prompt=PROMPT, max_tokens=6, sampling=m.Sampling(seed=7))
         text = [*PROMPT]
         for place in range(6):
-            text.append(servings.drawn("words", text, 7) + (place == wrong))
-        return servings.receipt(pnode, question, text[len(PROMPT) :])
+            text.append(replicas.drawn("words", text, 7) + (place == wrong))
+        return replicas.receipt(pnode, question, text[len(PROMPT) :])
 
     def audited(self, answer: ResponseReceipt) -> dict[str, Any]:
         """What the orchestrator says at the end of its audit."""
         before = len(self.events())
-        assert self.ask(m.ReportAnswer(receipt=servings.signed(answer))) == [m.AnswerReported()]
+        assert self.ask(m.ReportAnswer(receipt=replicas.signed(answer))) == [m.AnswerReported()]
         self.run_till(lambda: "orchestrator tells: answer_audited" in self.lines)
         self.lines.clear()
         return self.events()[before]
@@ -95,7 +95,7 @@ def test_what_a_pnode_has_not_signed_is_refused() -> None:
     town = Town(pnodes=3, certified=1)
     answer = town.answer(town.pnodes[1])
     other = replace(answer, peer=town.pnodes[2].peer)
-    forged = replace(servings.signed(other), body=answer.to_bytes())
-    for receipt in (forged, replace(servings.signed(answer), body=b"{}")):
+    forged = replace(replicas.signed(other), body=answer.to_bytes())
+    for receipt in (forged, replace(replicas.signed(answer), body=b"{}")):
         (refusal,) = town.ask(m.ReportAnswer(receipt=receipt))
         assert (type(refusal), refusal.kind) == (m.Refusal, "ProtocolError")

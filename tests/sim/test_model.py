@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dcnr.devtools.sim.compute import Oracle, Rows
-from dcnr.devtools.sim.model import ModelExecutor
+from dcnr.devtools.sim.data_parallel import ModelExecutor
 from dcnr.devtools.sim.run import dataset
 from dcnr.devtools.sim.tensors import Table
 from dcnr.devtools.sim.violation import Violation

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.devtools.sim.lines import Line
+from dcnr.devtools.sim.bandwidth import Line
 from dcnr.devtools.sim.scale import Crowd, Setting
 from dcnr.devtools.sim.violation import Violation
 from dcnr.model.templates import gpt

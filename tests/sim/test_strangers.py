@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.devtools.sim import Patch, model, run_seed
+from dcnr.devtools.sim import Patch, data_parallel, run_seed
 from dcnr.devtools.sim.compute import NAN
 from dcnr.devtools.sim.world import World
 from dcnr.machine import Compute, Retain, Send
@@ -159,14 +159,14 @@ def test_strangers_that_confirm_each_others_lies_prove_nothing(monkeypatch):
 @pytest.mark.usefixtures("rarely_audited")
 def test_a_sum_that_spoils_the_weights_cannot_end_a_session(events, monkeypatch):
     """It has passed as finite. The steps are computed again with audits, which find the liar."""
-    compute = model.ModelExecutor._compute
+    compute = data_parallel.ModelExecutor._compute
 
     def hiding(executor, oracle, task):
         done = compute(executor, oracle, task)
         lies = any(NAN in value for value in executor._steps[task.step].waiting[task.microbatch].values())
         return replace(done, finite=True) if lies and executor._misbehave else done
 
-    monkeypatch.setattr(model.ModelExecutor, "_compute", hiding)
+    monkeypatch.setattr(data_parallel.ModelExecutor, "_compute", hiding)
     assert len(finished(community("nan"))["quarantined"]) == 1
     assert any("not finite" in data["reason"] for kind, data in events if kind == "corrected")
 

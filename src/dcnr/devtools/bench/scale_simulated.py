@@ -11,9 +11,9 @@ from statistics import fmean, harmonic_mean
 from typing import Any
 
 from dcnr.cli.show.output import warn
-from dcnr.devtools.sim.lines import Line
+from dcnr.devtools.sim.bandwidth import Line
+from dcnr.devtools.sim.cost_model import SUM, UPDATE
 from dcnr.devtools.sim.scale import Crowd, Measured, Setting
-from dcnr.devtools.sim.sizes import SUM, UPDATE
 from dcnr.model import templates
 from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
 from dcnr.session.recipe import Recipe

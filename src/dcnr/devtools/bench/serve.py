@@ -1,5 +1,5 @@
 """``dcnr bench serve``: how fast answers are written, beside ``transformers`` and llama.cpp with models of the same shapes. What needs a network is
-in :mod:`dcnr.devtools.bench.answering` and :mod:`dcnr.devtools.bench.answer_times`.
+in :mod:`dcnr.devtools.bench.serve_load` and :mod:`dcnr.devtools.bench.serve_latency`.
 
 As the main module it is the measured process. All programs take turns in it with two threads each, so that other load affects them
 alike. The weights are random, because they do not change the speed.
@@ -71,11 +71,11 @@ GOALS: Final[Mapping[tuple[str, int, str], Mapping[int, float]]] = {
 def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[dict[str, Any]]:
     """A line for each figure, and one for each program that is not installed. ``requests``: instead, ask a small model so often, and then kill
     PNodes that answer. ``only``: one of :data:`MODELS`, or :data:`NETWORK`."""
-    from dcnr.devtools.bench import answer_times, answering  # Measured processes need nothing of them.
+    from dcnr.devtools.bench import serve_latency, serve_load
 
     if requests is not None:
-        yield from answering.growth(answering.tiny(), requests)
-        yield from answering.pauses(answering.tiny(), rounds)
+        yield from serve_load.growth(serve_load.tiny(), requests)
+        yield from serve_load.pauses(serve_load.tiny(), rounds)
         return
     first, *others = MODELS
     parts = (first, NETWORK, *others)
@@ -83,10 +83,10 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
         raise UsageError(f"--only must be one of {', '.join(parts)}, found {only!r}")
     for part in parts if only is None else (only,):
         if part == NETWORK:
-            yield from answer_times.times(answering.gpt2(), answer_times.trained(), rounds)
-            yield from answer_times.hops(answer_times.divisible(), rounds)
-            yield from answering.streams(answering.tiny())
-            yield from answering.pauses(answering.gpt2(), rounds)
+            yield from serve_latency.times(serve_load.gpt2(), serve_latency.trained(), rounds)
+            yield from serve_latency.hops(serve_latency.divisible(), rounds)
+            yield from serve_load.streams(serve_load.tiny())
+            yield from serve_load.pauses(serve_load.gpt2(), rounds)
         else:
             yield from compared(part, *MODELS[part], rounds)
 

@@ -18,7 +18,7 @@ from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
 from dcnr.devtools.faults.chaos_plan import Fault
 from dcnr.devtools.faults.chaos_report import Report, Row, seconds
-from dcnr.devtools.faults.story import Ended, Newsroom, Work
+from dcnr.devtools.faults.demo_run import Ended, Newsroom, Work
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.runtime.durable import lock
 from dcnr.runtime.process_start import is_start_of

@@ -1,6 +1,6 @@
 """``dcnr demo``: a local network trains a language model and loses a PNode, but no bit. With ``--liar``, see :mod:`dcnr.devtools.faults.demo_liar`.
 
-:func:`demo` starts everything, :mod:`dcnr.devtools.faults.story` follows the session and kills a PNode halfway, and :func:`summary`
+:func:`demo` starts everything, :mod:`dcnr.devtools.faults.demo_run` follows the session and kills a PNode halfway, and :func:`summary`
 evaluates the result.
 """
 
@@ -20,7 +20,7 @@ from dcnr.cli.show.output import EXIT_FAILURE, command, print_table, say, say_ge
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
-    from dcnr.devtools.faults.story import Facts
+    from dcnr.devtools.faults.demo_run import Facts
 
 PNODES = 3
 STEPS = 400
@@ -49,7 +49,7 @@ def demo(
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     from dcnr.data.text import python_corpus
-    from dcnr.devtools.faults.story import Story
+    from dcnr.devtools.faults.demo_run import Story
     from dcnr.model import templates
     from dcnr.model.analysis import analyse
     from dcnr.model.io.yaml_file import dump_network
@@ -119,7 +119,7 @@ def train(net: Client, network: str, dataset: str, steps: int, seed: int) -> Run
 
 def generate_text(net: Client, run: Run, facts: Facts) -> None:
     """Generate text with the last commit on the remaining PNodes."""
-    from dcnr.devtools.faults.story import PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P
+    from dcnr.devtools.faults.demo_run import PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P
 
     if facts.text_early:
         say(f"text with the first checkpoint: {(PROMPT + facts.text_early)!r}")

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any
 
 from dcnr.devtools.sim import releases
-from dcnr.devtools.sim.calm import Calm
 from dcnr.devtools.sim.compute import Oracle
+from dcnr.devtools.sim.liveness import Calm
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline

@@ -1,6 +1,6 @@
 """A seed in which the store is lost at any moment, an heir continues its mirror, and the old store and old peers come back.
 
-State machines, copying and continuation are those of real processes. :mod:`dcnr.devtools.sim.histories` has the invariants.
+State machines, copying and continuation are those of real processes. :mod:`dcnr.devtools.sim.mirror_checker` has the invariants.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from dcnr import machine as e
 from dcnr.devtools.sim import community
 from dcnr.devtools.sim.client import Client
 from dcnr.devtools.sim.compute import Oracle, Rows
-from dcnr.devtools.sim.histories import Histories
 from dcnr.devtools.sim.loop import VirtualLoop
+from dcnr.devtools.sim.mirror_checker import Histories
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.run import Outcome, add_orchestrator, add_pnode, columns, dataset, memory_of_pnodes, slowest_us

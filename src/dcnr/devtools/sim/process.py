@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
-from dcnr.devtools.sim.model import ModelExecutor
+from dcnr.devtools.sim.data_parallel import ModelExecutor
 from dcnr.devtools.sim.tensors import Table
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256

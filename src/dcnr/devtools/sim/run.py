@@ -15,11 +15,11 @@ from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import Client
 from dcnr.devtools.sim.compute import Oracle, Rows
 from dcnr.devtools.sim.faults import Faults
+from dcnr.devtools.sim.inference_clients import Users
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process, Start
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
 from dcnr.devtools.sim.timeline import written
-from dcnr.devtools.sim.users import Users
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, VNodeId

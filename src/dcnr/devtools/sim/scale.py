@@ -1,5 +1,5 @@
-"""How fast many PNodes train one model: the real state machines in virtual time, with lines (:mod:`dcnr.devtools.sim.lines`) and with the times and sizes of
-a real model (:mod:`dcnr.devtools.sim.sizes`). Nothing is computed or checked, so that a thousand PNodes take minutes."""
+"""How fast many PNodes train one model: the real state machines in virtual time, with lines (:mod:`dcnr.devtools.sim.bandwidth`) and with the times and sizes of
+a real model (:mod:`dcnr.devtools.sim.cost_model`). Nothing is computed or checked, so that a thousand PNodes take minutes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import LIMITS, Limits
+from dcnr.devtools.sim.bandwidth import Line, LinedDataService, Lines
+from dcnr.devtools.sim.cost_model import SizeExecutor, Sizes, kind_of
 from dcnr.devtools.sim.driver import Driver
-from dcnr.devtools.sim.lines import Line, LinedDataService, Lines
 from dcnr.devtools.sim.process import Process, Start
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.sizes import SizeExecutor, Sizes, kind_of
 from dcnr.devtools.sim.store import Habits
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import ComputeError

@@ -408,7 +408,7 @@ class DataService:
         return outcome
 
     async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
-        """Whether an object has crossed the lines. That takes no time here; see :mod:`dcnr.devtools.sim.lines`."""
+        """Whether an object has crossed the lines. That takes no time here; see :mod:`dcnr.devtools.sim.bandwidth`."""
         return True
 
     def _pause(self, delay_us: int) -> Asked[None]:

@@ -11,14 +11,14 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import Limits
-from dcnr.devtools.sim.calm import Calm
 from dcnr.devtools.sim.checkers import Watch
 from dcnr.devtools.sim.compute import Oracle, State
+from dcnr.devtools.sim.data_parallel import ModelExecutor
 from dcnr.devtools.sim.driver import Driver, Planner
+from dcnr.devtools.sim.liveness import Calm
 from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
-from dcnr.devtools.sim.model import ModelExecutor
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.servings import Servings
+from dcnr.devtools.sim.replicas import Servings
 from dcnr.devtools.sim.store import Columns, DataService, Habits
 from dcnr.devtools.sim.trace import brief
 from dcnr.devtools.sim.violation import Violation

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.devtools.sim.lines import Line, Lines, Transfer, fair_shares
+from dcnr.devtools.sim.bandwidth import Line, Lines, Transfer, fair_shares
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.machine import Event

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
-from dcnr.devtools.bench.answering import NAME, PROMPT, complete, connected, loaded, serving
+from dcnr.devtools.bench.serve_load import NAME, PROMPT, complete, connected, loaded, serving
 from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse

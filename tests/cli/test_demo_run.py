@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from dcnr.devtools.faults import story
-from dcnr.devtools.faults.story import POLL_INTERVAL_S, Story, Work
+from dcnr.devtools.faults import demo_run
+from dcnr.devtools.faults.demo_run import POLL_INTERVAL_S, Story, Work
 from dcnr.errors import Unreachable
 
 
 def test_colours_and_memory_are_asked_for_at_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     """An answer takes milliseconds: whoever asks again at once keeps two processes busy."""
     clock = [100.0]
-    monkeypatch.setattr(story, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr(demo_run, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     asked: list[float] = []
     net: Any = SimpleNamespace(nodes=lambda: asked.append(clock[0]) or ())
     nothing: Any = SimpleNamespace(pnodes=[])
@@ -43,7 +43,7 @@ def test_colours_and_memory_are_asked_for_at_intervals(monkeypatch: pytest.Monke
 def test_a_poll_without_an_answer_is_repeated_and_not_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(story, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(demo_run, "POLL_INTERVAL_S", 0.01)
     polls: list[int] = []
     repeated = threading.Event()
 

@@ -12,7 +12,7 @@ from typing import Any
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.releases import ANSWERING
-from dcnr.devtools.sim.servings import VOCABULARY, drawn
+from dcnr.devtools.sim.replicas import VOCABULARY, drawn
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import DCNRError, Unreachable
