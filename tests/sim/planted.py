@@ -581,8 +581,8 @@ PLANTED = (
     _bug(
         "an updater that was taken over is not withdrawn when the session moves",
         HOSTING,
-        "        self._holding |= {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}\n",
-        "        self._holding |= self._updaters() if self._log.state.instance > self._log.state.epoch else set()\n",
+        "*state.standbys.values())}\n",
+        "*state.standbys.values()) if state.instance > state.epoch}\n",
         "Leaver",
         occasion=o.updater_leaves_after_a_takeover,
     ),

@@ -1,5 +1,4 @@
-"""What a session does about wrong results: it returns to a state that they have not influenced, and continues without whoever computed
-them."""
+"""Corrects wrong results: the session rolls back to a state that they have not influenced, and excludes the PNode that computed them."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from dcnr.session.record import Record
 
 
 class Corrections:
-    """The session as :class:`~dcnr.orchestrator.audit.pipeline.audits.Audits` and :class:`~dcnr.orchestrator.audit.pipeline.twins.Twins` see it."""
+    """Rolls a session back after a failed audit. Implements :class:`~dcnr.orchestrator.audit.context.Audited`."""
 
     def __init__(self, session: Session, placing: Placing, reports: Reports) -> None:
         self._session, self._placing, self._reports = session, placing, reports
@@ -44,7 +43,6 @@ class Corrections:
         return [*(found.base for found in self._pending), *(() if newest is None else (newest,))]
 
     def settled(self) -> None:
-        """An interval was audited, or nobody was drawn."""
         self._session.checkpoints.drop_unused()
         self._session.finish_if_done()
 
@@ -56,8 +54,7 @@ class Corrections:
             self._reports.finish_steps()
 
     def wrong(self, found: Wrong) -> None:
-        """Compute the steps again since the newest commit from before the PNode's first unaudited step or, if that is deleted, since
-        the state before the interval."""
+        """Roll back to the newest checkpoint before the PNode's first unaudited step or, if that is deleted, to the interval's start."""
         self.use_again_later()
         self._session.effects.flows.start(self._undo(found))
 
@@ -65,7 +62,7 @@ class Corrections:
         self._placing.readmit_later()
 
     async def _undo(self, found: Wrong) -> None:
-        """Other intervals are settled and marks are completed while the log is written. The base has to outlast both."""
+        """Withdraw the wrong steps, and keep the rollback's base from being deleted while the log is written."""
         self._pending.append(found)
         try:
             await self._withdraw(found)
@@ -98,7 +95,7 @@ class Corrections:
             self._placing.roll_back()
 
     def _counts(self, found: Wrong) -> bool:
-        """Whether no loss has withdrawn the step already."""
+        """Whether a wrong result is still part of the session, because no rollback has withdrawn its step."""
         session = self._session
         later = found.instance != session.state.instance
         return session.phase in ONGOING and not (later and session.state.base.step < (found.counted or found.step))

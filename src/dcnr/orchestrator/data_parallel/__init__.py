@@ -1,1 +1,1 @@
-"""Sessions whose microbatches are computed by any number of PNodes: who computes what, and with which weights."""
+"""Data-parallel training: any number of contributors compute the microbatches of each step. Start with ``strategy`` and ``step``."""

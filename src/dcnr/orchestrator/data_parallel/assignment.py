@@ -1,7 +1,7 @@
-"""Who computes which microbatch of one step.
+"""The assignment of one step's microbatches to contributors, which guarantees that each gradient counts exactly once.
 
-A microbatch belongs to one sum of one contributor at a time, and is added to no other. It moves to another contributor only when the first
-one is lost, or has confirmed that it will not add it. So complete sums never overlap, and together they have each microbatch once.
+A microbatch belongs to one gradient sum of one contributor at a time, and is added to no other. It moves to another contributor only when
+the first one is lost, or has confirmed that it will not add it. So complete sums never overlap.
 """
 
 from __future__ import annotations
@@ -17,35 +17,35 @@ from dcnr.protocol.ranges import Ranges, microbatches, ranges
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class PartialSum:
-    """A sum of one contributor."""
+    """One contributor's sum of the gradients of some microbatches."""
 
     given: dict[int, None] = field(default_factory=dict)
-    """The microbatches that it shall have, in the order in which they are computed."""
+    """The microbatches that are assigned to this sum, in the order in which they are computed."""
     added: frozenset[int] = frozenset()
-    """Those that were added, as the contributor says."""
+    """The microbatches that the contributor has reported as added to this sum."""
     audit: bool = False
-    """Another contributor has the same microbatches, and it is that sum that counts."""
+    """Whether this sum only recomputes another contributor's sum for an audit."""
     written: bool = False
-    """It is complete, and on its way to the updaters. It counts until it is void, even if the contributor is lost."""
+    """Whether the sum is complete and on its way to the updaters. It then counts until it is void, even if the contributor is lost."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Workload:
-    """What one contributor does."""
+    """The microbatches and gradient sums of one contributor in one step."""
 
     sum: int = 1
-    """Number of the sum to which it adds."""
+    """Number of the contributor's open sum, to which it adds gradients."""
     sums: dict[int, PartialSum] = field(default_factory=dict)
-    """By the number of the sum."""
+    """The contributor's gradient sums, by number."""
     repeated: dict[int, None] = field(default_factory=dict)
-    """Microbatches of others that it computes, too."""
+    """Microbatches of stragglers that this contributor computes speculatively."""
     computed: set[int] = field(default_factory=set)
-    """All that it has computed, whether they were added or not."""
+    """All microbatches that the contributor has computed, whether they were added or not."""
     revoked: dict[int, int] = field(default_factory=dict)
-    """Microbatches that another contributor shall have, with the number of the first order without them; 0 = it was not sent."""
+    """Microbatches that are being taken from this contributor, with the number of the first work order without them; 0 = not sent."""
 
     def unfinished(self) -> list[int]:
-        """What it still has to compute of its own, in this order."""
+        """The contributor's own microbatches that it has yet to compute, in order."""
         partial = self.sums.get(self.sum)
         if partial is None:
             return []
@@ -57,18 +57,18 @@ class Workload:
 
     @property
     def auditing(self) -> bool:
-        """Whether it adds to the sum of an audit, so that it can get no other microbatches."""
+        """Whether the contributor's open sum is for an audit, so that it can get no other microbatches."""
         return self.sum in self.sums and self.sums[self.sum].audit
 
     @property
     def free(self) -> bool:
-        """Whether it has nothing to compute, and no open sum."""
+        """Whether the contributor has nothing to compute, and no open sum."""
         return self.idle and not self.sums.get(self.sum, PartialSum()).given
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrittenSum:
-    """A complete one."""
+    """A complete gradient sum that a contributor has written as shards."""
 
     peer: PeerId
     microbatches: Ranges
@@ -79,7 +79,7 @@ class WrittenSum:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkOrder:
-    """The part of :class:`~dcnr.protocol.messages.Work` that is decided here."""
+    """The fields of a :class:`~dcnr.protocol.messages.Work` message that say which microbatches to compute and which sums to write."""
 
     sum: int
     compute: Ranges
@@ -88,34 +88,34 @@ class WorkOrder:
 
 
 class MicrobatchAssignment:
-    """See the module's docstring. All methods may be repeated."""
+    """Tracks which contributor computes which microbatch of one step. All methods are idempotent."""
 
     def __init__(self, step: int, count: int, shards: int) -> None:
-        """``count``: the number of microbatches. ``slices``: of each sum."""
+        """``count`` is the number of microbatches in the step, and ``shards`` the number of shards of each gradient sum."""
         self.step = step
         self.count = count
         self.shards = shards
         self.waiting = list(range(count))
-        """Those that nobody computes, ascending."""
+        """The microbatches that are not assigned to anybody, ascending."""
         self.workloads: dict[PeerId, Workload] = {}
         self.changed: dict[PeerId, None] = {}
-        """Contributors whose orders have changed since they were sent."""
+        """Contributors whose work orders have changed since they were sent."""
         self.written: list[WrittenSum] = []
-        """New complete sums. The caller takes them away."""
+        """Newly completed gradient sums. The caller removes them."""
         self._counted = 0
         """Number of microbatches in complete sums."""
         self._heirs: dict[int, PeerId] = {}
-        """Who gets a revoked microbatch."""
+        """Per revoked microbatch, the contributor that will get it."""
         self._last_sums: dict[PeerId, int] = {}
-        """Numbers of the newest sums of contributors that were lost. They may still add to them when they are back."""
+        """Per lost contributor, the number of its newest sum. It may still add to that sum when it is back."""
 
     # --- who is there ---------------------------------------------------------------------------------------
 
     def join(
         self, peer: PeerId, reported: Sequence[m.Sum] = (), computed: Collection[int] = (), *, take: bool = False
     ) -> None:
-        """A contributor begins, or begins again. ``said``: the sums of this step that it has. They are forgotten, or with ``take`` they count
-        if nobody else computes the same: then it must not be adding anything to them. ``computed``: as in :meth:`heard`."""
+        """Add a contributor to the step, or start it afresh. Its ``reported`` sums of this step are forgotten or, with ``take``, count if
+        nobody else computes the same: then it must not be adding to them. ``computed``: the microbatches that it has computed."""
         workload = self.workloads[peer] = Workload()
         workload.sum += max([self._last_sums.get(peer, 0), *(each.number for each in reported)])
         self.changed[peer] = None
@@ -131,7 +131,7 @@ class MicrobatchAssignment:
         self._take(peer, reported)
 
     def lost(self, peer: PeerId) -> None:
-        """Others compute what it had, except for its complete sums, which may have arrived."""
+        """Reassign the microbatches of a lost contributor, except those in its complete sums, which may have arrived."""
         workload = self.workloads.pop(peer, None)
         self.changed.pop(peer, None)
         if workload is None:
@@ -144,13 +144,13 @@ class MicrobatchAssignment:
         self._pass_on(workload.revoked)
 
     def void(self, sum: Ranges) -> None:
-        """A complete sum does not count. Its contributor was lost since."""
+        """Reassign the microbatches of a complete sum that has been lost or rejected."""
         numbers = microbatches(sum, self.count) or ()
         self._counted -= len(numbers)
         self._pass_on(numbers)
 
     def _pass_on(self, numbers: Iterable[int]) -> None:
-        """Nobody will add these. Who has computed one of them already gets it."""
+        """Reassign microbatches, preferably to a contributor that has already computed them speculatively."""
         for number in numbers:
             heir = self._heirs.pop(number, None) or next(self._repeating(number), None)
             if heir is None:
@@ -180,12 +180,12 @@ class MicrobatchAssignment:
         del self.waiting[:count]
 
     def repeat(self, peer: PeerId, number: int) -> None:
-        """Let a contributor compute a microbatch that another one has not finished."""
+        """Let a contributor speculatively compute a microbatch that a straggler has not finished."""
         self.workloads[peer].repeated[number] = None
         self.changed[peer] = None
 
     def end_repetitions(self) -> None:
-        """Nobody waits for those whose microbatches others have finished."""
+        """Cancel the speculative computation of microbatches that their own contributors have finished."""
         open = {
             number for workload in self.workloads.values() for number in (*workload.unfinished(), *workload.revoked)
         }
@@ -194,7 +194,7 @@ class MicrobatchAssignment:
                 self._drop(peer, number)
 
     def close(self, peer: PeerId) -> None:
-        """If a sum has everything that it shall have, nothing more is added to it, and the updaters get it."""
+        """Close a contributor's open sum if it has all its microbatches, so that it is written and reduced."""
         workload = self.workloads[peer]
         partial = workload.sums.get(workload.sum)
         if partial is not None and partial.given and partial.added == partial.given.keys():
@@ -204,7 +204,7 @@ class MicrobatchAssignment:
     # --- audits -----------------------------------------------------------------------------------------------
 
     def audit(self, peer: PeerId, sum: Ranges) -> PartialSum:
-        """Let a contributor that is free compute the sum of another one."""
+        """Let a free contributor recompute another one's sum for an audit."""
         workload = self.workloads[peer]
         partial = workload.sums[workload.sum] = PartialSum(
             given=dict.fromkeys(microbatches(sum, self.count) or ()), audit=True
@@ -214,11 +214,11 @@ class MicrobatchAssignment:
         return partial
 
     def audits(self, peer: PeerId, partial: PartialSum) -> bool:
-        """Whether it still does."""
+        """Whether a contributor is still computing the audit sum ``partial``."""
         return peer in self.workloads and partial in self.workloads[peer].sums.values()
 
     def end_audit(self, peer: PeerId, partial: PartialSum) -> None:
-        """The contributor forgets the sum, so that it can be given its microbatches."""
+        """Make an auditor forget its audit sum, so that it can be assigned the same microbatches."""
         if self.audits(peer, partial):
             workload = self.workloads[peer]
             workload.sum += workload.sums.get(workload.sum) is partial
@@ -226,10 +226,10 @@ class MicrobatchAssignment:
             workload.computed.difference_update(partial.given)
             self.changed[peer] = None
 
-    # --- what contributors say ------------------------------------------------------------------------------
+    # --- reports of contributors ----------------------------------------------------------------------------
 
     def record(self, peer: PeerId, number: int, reported: Sequence[m.Sum], computed: Iterable[int]) -> bool:
-        """A contributor has followed the order with this ``number``, and has these sums. False = it has added what it should not."""
+        """Record a contributor's sums after the work order ``number``. Returns ``False`` if it has added an unassigned microbatch."""
         workload = self.workloads[peer]
         workload.computed.update(computed)
         if not self._take(peer, reported):
@@ -274,7 +274,7 @@ class MicrobatchAssignment:
         return len(reported.slices) in (0, self.shards) and all(each.is_valid() for each in reported.slices)
 
     def _drop(self, peer: PeerId, number: int) -> None:
-        """Another one has added what was repeated here."""
+        """Cancel a contributor's speculative microbatch, because another one has added it."""
         self.workloads[peer].repeated.pop(number, None)
         self.changed[peer] = None
 
@@ -294,7 +294,7 @@ class MicrobatchAssignment:
     # --- the result -----------------------------------------------------------------------------------------
 
     def order(self, peer: PeerId) -> WorkOrder:
-        """What a contributor shall do."""
+        """The current work order of a contributor."""
         workload = self.workloads[peer]
         partial = workload.sums.get(workload.sum, PartialSum())
         return WorkOrder(
@@ -305,13 +305,13 @@ class MicrobatchAssignment:
         )
 
     def ordered(self, peer: PeerId, number: int) -> None:
-        """:meth:`order` was sent with this number."""
+        """Record that a contributor's current work order was sent with the sequence ``number``."""
         workload = self.workloads[peer]
         self.changed.pop(peer, None)
         workload.revoked = {revoked: since or number for revoked, since in workload.revoked.items()}
 
     def unwritten(self, peer: PeerId) -> list[PartialSum]:
-        """The sums that a contributor is to write."""
+        """The closed sums that a contributor has not written yet."""
         workload = self.workloads.get(peer, Workload())
         return [
             partial
@@ -320,7 +320,7 @@ class MicrobatchAssignment:
         ]
 
     def owed(self, peer: PeerId) -> set[tuple[str, int]]:
-        """What a contributor has to do that takes no time to speak of: write sums, add what it has computed, give microbatches back."""
+        """A contributor's outstanding actions that should take almost no time: write sums, add computed gradients, return microbatches."""
         workload = self.workloads[peer]
         partial = workload.sums.get(workload.sum, PartialSum())
         return {
@@ -335,5 +335,5 @@ class MicrobatchAssignment:
 
     @property
     def complete(self) -> bool:
-        """Whether complete sums have each microbatch once."""
+        """Whether the complete sums cover every microbatch of the step."""
         return self._counted == self.count

@@ -1,7 +1,7 @@
-"""How published weights get to the contributors.
+"""Peer-to-peer broadcast of published weights to the contributors.
 
-Updaters that sent them to everybody would need as many times longer as there are contributors. So who has a slice passes it on, the rarest
-one first. Each PNode then sends about as much as it gets, and one with a faster line sends more.
+Updaters that sent the weights to everybody would be the bottleneck. So every PNode that has a shard passes it on, the rarest one first, as
+in BitTorrent. Each PNode then sends about as much as it receives, and one with a faster uplink sends more.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from dcnr.protocol import messages as m
 
 
 class Topology(Protocol):
-    """The PNodes of the session."""
+    """The facts about a session's PNodes from which the weight broadcast chooses its sources."""
 
     def updaters(self) -> Sequence[PeerId]: ...
 
     def storing(self) -> PeerId | None:
-        """The updater whose line carries a checkpoint."""
+        """The updater whose uplink is busy with a checkpoint."""
 
     def reachable(self, peer: PeerId) -> bool:
-        """Whether others can connect to it without a relay."""
+        """Whether others can connect to a PNode without a relay."""
 
     def later(self, then: Callable[[], None]) -> None:
-        """Call a function when what has failed may be tried again."""
+        """Call ``then`` when a failed transfer may be retried."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -40,34 +40,34 @@ class _WeightShard:
     slice: m.Slice
     step: int
     complete: bool
-    """It is a part of complete weights."""
+    """Whether the shard belongs to full weights, not to a delta."""
     holders: dict[PeerId, None] = field(default_factory=dict)
     sent: int = 0
-    """How often somebody was told to get it."""
+    """Number of downloads of this shard that were ordered."""
     waiting: set[PeerId] = field(default_factory=set)
     queue: list[tuple[bool, bytes, PeerId]] = field(default_factory=list)
-    """A heap with at least those that wait."""
+    """Heap of the PNodes that wait for this shard. It may also hold some that no longer do."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Recipient:
     wanted: list[_WeightShard] = field(default_factory=list)
     getting: dict[_WeightShard, tuple[OrderId, PeerId]] = field(default_factory=dict)
-    """With the source."""
+    """The recipient's downloads in progress, each with its order and its source."""
     failing: bool = False
-    """Its newest attempt has failed. It gets one slice at a time, so that it does not occupy all sources."""
+    """Whether the recipient's last download failed. It then gets one shard at a time, so that it does not occupy all sources."""
     pausing: bool = False
 
 
 class WeightBroadcast:
-    """See the module's docstring. Every change is followed by :meth:`advance`."""
+    """Schedules the downloads of weight shards between PNodes. Call :meth:`advance` after every change."""
 
     def __init__(self, topology: Topology, orders: TransferOrders, limits: Limits) -> None:
         self._topology, self._orders, self._limits = topology, orders, limits
         self._objects: dict[m.Slice, _WeightShard] = {}
         self._receivers: dict[PeerId, _Recipient] = {}
         self._sending: Counter[tuple[PeerId, bool]] = Counter()
-        """By source. Complete weights count apart, so that a step does not wait for somebody who joins."""
+        """Uploads in progress per source. Full weights count separately, so that a step does not wait for a PNode that joins."""
         self._free: dict[PeerId, None] = {}
         """Sources that may have something to send."""
 
@@ -78,13 +78,13 @@ class WeightBroadcast:
         self._free[updater] = None
 
     def keep(self, weights: Iterable[m.Weights]) -> None:
-        """Forget all others. Those that somebody wants remain until it wants something else."""
+        """Forget all shards except those of ``weights`` and those that a recipient still wants."""
         self._objects = {each: self._objects[each] for one in weights for each in one.slices} | {
             shard.slice: shard for receiver in self._receivers.values() for shard in receiver.wanted
         }
 
     def want(self, peer: PeerId, path: Sequence[m.Weights]) -> None:
-        """A contributor needs these weights, and no others."""
+        """Set the weight objects that a contributor must download, and cancel its other downloads."""
         receiver = self._receivers.setdefault(peer, _Recipient())
         wanted = [self._objects[each] for weights in path for each in weights.slices]
         self._give_up(peer, receiver, set(receiver.wanted).difference(wanted))
@@ -92,7 +92,7 @@ class WeightBroadcast:
         self._queue(peer, receiver)
 
     def lost(self, peer: PeerId) -> None:
-        """A PNode needs nothing any more. Only an updater still has what it had."""
+        """Remove a PNode as a recipient and, unless it is an updater, as a source."""
         if (receiver := self._receivers.pop(peer, None)) is not None:
             self._give_up(peer, receiver, set(receiver.wanted))
         if peer in self._topology.updaters() or not any(peer in shard.holders for shard in self._objects.values()):
@@ -105,7 +105,7 @@ class WeightBroadcast:
                 self._queue(other, receiver)
 
     def end(self) -> None:
-        """Nobody needs anything any more."""
+        """Cancel all downloads."""
         for peer, receiver in self._receivers.items():
             self._give_up(peer, receiver, set(receiver.wanted))
         self._receivers = {}
@@ -133,18 +133,18 @@ class WeightBroadcast:
             if not shard.waiting:
                 self._free |= shard.holders
             shard.waiting.add(peer)
-            # First those that can pass it on, in another order for each slice.
+            # First the PNodes that can pass it on, in another order for each shard.
             place = hashlib.sha256(f"{shard.slice.sha256} {peer}".encode()).digest()
             heapq.heappush(shard.queue, (not self._topology.reachable(peer), place, peer))
 
     def advance(self) -> None:
-        """Give the orders that follow from what has changed."""
+        """Order the downloads that free sources can serve."""
         free, self._free = self._free, {}
         wanted = [shard for shard in self._objects.values() if shard.waiting] if free else []
         if not wanted:
             return
         updaters, storing = self._topology.updaters(), self._topology.storing()
-        # The lines of the updaters are needed for what nobody else has.
+        # The uplinks of the updaters are needed for shards that nobody else has.
         for source in sorted(free, key=lambda peer: peer in updaters):
             if source in updaters or self._topology.reachable(source):
                 others = [peer for peer in updaters if peer != source] if source == storing else []

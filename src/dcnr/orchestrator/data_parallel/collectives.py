@@ -1,4 +1,4 @@
-"""What the steps of a session with contributors share: the orders of its PNodes, the weights that they pass on, and who can reach whom."""
+"""The communication that the steps of a data-parallel session share: transfer orders, the weight broadcast, and reachability."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dcnr.session.shards import shard_count, sum_bytes, trained_values
 
 
 class Collectives:
-    """See the module's docstring. Every change is followed by :meth:`send`."""
+    """The transfers of a data-parallel session, and the topology for its weight broadcast. Call :meth:`send` after every change."""
 
     def __init__(self, session: Session, contributes: Callable[[PeerId], bool], advance: Callable[[], None]) -> None:
         self._session, self._contributes, self._advance = session, contributes, advance
@@ -21,7 +21,7 @@ class Collectives:
         self.shards = shard_count(self.values, session.effects.limits.shard_values)
         effects, recipe = session.effects, session.recipe
         base_s, speed = effects.limits.summing_patience_s, effects.limits.exchange_least_bytes_per_s
-        # A line may carry two sums for each open step, and slices of both changes and complete weights.
+        # An uplink may carry two sums for each open step, and shards of both deltas and full weights.
         send_s = (
             base_s
             + 2 * (1 + recipe.delay) * sum_bytes(self.values, recipe.gradient_bits or 8, recipe.microbatches) / speed
@@ -32,15 +32,15 @@ class Collectives:
         self.orders = TransferOrders(effects.nodes.neighbour, lambda: effects.awake, patience)
         self.broadcast = WeightBroadcast(self, self.orders, session.effects.limits)
         self._reachable: dict[PeerId, bool] = {}
-        """Since the newest weights. To find it out, all other PNodes may have to be looked at."""
+        """Cache of which PNodes are directly reachable, until the next weights. Finding out may need a pass over all PNodes."""
 
     def begin(self) -> None:
-        """A placement begins or ends: no weights that are under way are needed any more."""
+        """Cancel the weight broadcast, because a placement begins or ends."""
         self.broadcast.end()
         self.broadcast = WeightBroadcast(self, self.orders, self._session.effects.limits)
 
     def published(self, versions: WeightVersions) -> None:
-        """The updaters or what they have published have changed."""
+        """Offer the updaters' newly published weight objects to the broadcast."""
         self._reachable, updaters = {}, self.updaters()
         for weights, peers in versions.objects.items():
             for updater in updaters:
@@ -49,7 +49,7 @@ class Collectives:
         self.broadcast.keep(versions.objects)
 
     def send(self) -> None:
-        """Send the orders that follow from what has changed."""
+        """Send each PNode its transfer orders, if they have changed."""
         session = self._session
         self.broadcast.advance()
 
@@ -64,7 +64,7 @@ class Collectives:
         return self._session.state.updaters
 
     def storing(self) -> PeerId | None:
-        """The updater whose line carries a checkpoint, or soon will."""
+        """The updater whose uplink is busy with a checkpoint, or soon will be."""
         steps, step = self._session.steps, self._session.checkpoints.step_in_flight
         return self.updaters()[0] if steps is not None and 0 < step < steps.next_step - 1 else None
 
@@ -75,7 +75,7 @@ class Collectives:
         return self._reachable[peer]
 
     def later(self, then: Callable[[], None]) -> None:
-        """Call a function when what has failed may be tried again."""
+        """Call ``then`` when a failed transfer may be retried, and advance the steps afterwards."""
         session = self._session
 
         def again() -> None:

@@ -1,4 +1,4 @@
-"""How many microbatches a contributor gets at a time, and which ones are computed twice.
+"""Load balancing of a data-parallel step: assigns microbatches by measured speed, and speculatively repeats those of stragglers.
 
 Measured speed decides where something is computed, never what.
 """
@@ -15,23 +15,23 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 
 CHUNK_SHARE = 0.5
-"""Of its share of what waits, a contributor gets this part. So there are many at first, and few at the end, when it matters who is the
-last to finish."""
+"""Fraction of its fair share of the unassigned microbatches that a contributor gets at a time. So chunks are large at first and small at
+the end, when the last contributor to finish decides the step time."""
 MICROBATCH_SECONDS = 1e-6, 1e6
-"""The least and the most that is believed of the time of a microbatch."""
+"""Bounds to which a contributor's reported seconds per microbatch are clamped."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Throughput:
-    """How fast a contributor computes."""
+    """The measured speed of a contributor's processor and uplink."""
 
     threads: int = 1
     seconds: float = 0.0
-    """That a microbatch takes, a running mean; 0 = unknown."""
+    """Running mean of the seconds per microbatch; 0 = unknown."""
     upload_s: float = 0.0
-    """That its line needs for a sum; 0 = unknown."""
+    """Seconds that the contributor needs to upload one gradient sum; 0 = unknown."""
     progress_at: Instant = Instant(0.0)
-    """When it has finished the newest one, or was asked for the first one."""
+    """The time at which the contributor last finished a microbatch, or was assigned its first one."""
 
     def measured(self, seconds: float, now: Instant) -> None:
         seconds = (
@@ -41,21 +41,21 @@ class Throughput:
         self.progress_at = now
 
     def rate(self, usual_s: float) -> float:
-        """Microbatches per second. ``usual_s``: assumed if nothing was measured."""
+        """The contributor's microbatches per second, assuming ``usual_s`` per microbatch if nothing was measured."""
         return self.threads / max(self.seconds or usual_s, 1e-6)
 
     def left_s(self, count: int, now: Instant, usual_s: float) -> float:
-        """When it will have finished ``count`` microbatches; below 0 = it should have."""
+        """Seconds until the contributor should finish ``count`` microbatches; negative if it is late."""
         return math.ceil(count / self.threads) * (self.seconds or usual_s) - (now - self.progress_at)
 
     def overdue(self, count: int, now: Instant, usual_s: float) -> bool:
-        """Whether it should have finished ``count`` microbatches long ago."""
+        """Whether the contributor is late with ``count`` microbatches by more than the time of one."""
         return self.left_s(count, now, usual_s) < -(self.seconds or usual_s)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """These contributors together get at most so many microbatches of a step, and repeat none."""
+    """A cap on the microbatches of a step that ``peers`` get together. These contributors never compute speculatively."""
 
     peers: Collection[PeerId] = ()
     most: int = 0
@@ -73,8 +73,8 @@ def assign_microbatches(
     quota: Quota = Quota(),
     busy: Collection[PeerId] = (),
 ) -> None:
-    """Give microbatches to contributors that will soon have nothing to do, and close the sums of those that get nothing. ``able``: those
-    that will soon have the weights. ``busy``: those that still compute the step before. Their shares wait for them."""
+    """Assign microbatches to contributors that will soon be idle, and close the sums of those that get none. ``able``: contributors that
+    will soon have the weights. ``busy``: contributors that still compute the previous step, whose shares wait for them."""
     known = [speed.seconds for speed in speeds.values() if speed.seconds]
     usual_s = sum(known) / len(known) if known else 1.0
     left = quota.left(assignment)
@@ -104,8 +104,8 @@ def _give(
     quota: Quota,
     busy: Collection[PeerId],
 ) -> None:
-    """Shares follow from the speed, and from the time that is left for computing if all sums are to arrive together. So a contributor on a
-    slow line ends earlier, and one that would make the step longer gets nothing."""
+    """Assign waiting microbatches so that all sums would arrive together. A contributor with a slow uplink therefore stops earlier, and one
+    that would make the step longer gets nothing."""
     unfinished = {peer: len(assignment.workloads[peer].unfinished()) for peer in speeds}
     rates = {peer: (_sending_s(assignment, peer, speed), speed.rate(usual_s)) for peer, speed in speeds.items()}
     # Nobody is left without work for the sake of one that may hang.
@@ -130,13 +130,14 @@ def _give(
 
 
 def _sending_s(assignment: MicrobatchAssignment, peer: PeerId, speed: Throughput) -> float:
-    """How long a contributor sends after its next microbatch, at most: a sum that it has closed may still be on its way."""
+    """Upper bound on a contributor's upload time after its next microbatch: a sum that it has closed may still be on its way."""
     workload = assignment.workloads[peer]
     return speed.upload_s * (1 + any(number < workload.sum for number in workload.sums))
 
 
 def _end_s(contributors: Sequence[tuple[float, float]], count: int) -> float:
-    """When the sums of ``count`` microbatches could have arrived. ``contributors``: seconds of sending, ascending, and microbatches per second."""
+    """The earliest time at which the sums of ``count`` microbatches could arrive. ``contributors``: (upload seconds, microbatches per
+    second), ascending."""
     end_s, rates, lost = math.inf, 0.0, 0.0
     for sending_s, rate in contributors:
         if sending_s >= end_s:
@@ -153,7 +154,7 @@ def _repeat(
     now: Instant,
     usual_s: float,
 ) -> None:
-    """Let contributors that have nothing to do compute what others would deliver later, or should have finished long ago."""
+    """Straggler mitigation: let idle contributors speculatively compute the microbatches that others are late with, or would deliver later."""
     repeated: set[int] = set()
     for peer, workload in assignment.workloads.items():
         count = len(workload.repeated.keys() - workload.computed)

@@ -24,7 +24,7 @@ class UpdaterRecruiting:
         self._attempts = 0
 
     def describe(self) -> str:
-        """For people: what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""
+        """Tells users what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""
         problem, (host,) = self._moves.problem(), self._session.hosts()
         if (second := self._moves.second_updater(updated(problem, usable(problem)[0]))) is not None:
             return f"PNode {second[:8]} can become the second updater in a short stop, unless the session is too short for that"
@@ -54,7 +54,7 @@ class UpdaterRecruiting:
         effects.flows.start(self._recruit(self._moves.restricted_to(steady), cost_s, limits.pairing_share * left_s))
 
     async def _recruit(self, problem: Problem, cost_s: float, most_s: float) -> None:
-        """The session is expected to stop for ``cost_s``, and may do so for ``most_s``."""
+        """Move to a placement with a second updater. The session is expected to pause for ``cost_s``, and may do so for ``most_s``."""
         session, effects, instance = self._session, self._session.effects, self._session.state.instance
         second = self._moves.second_updater(await self._moves.planned(problem)) if len(problem.candidates) > 1 else None
         if second is None or not session.running or session.state.instance != instance or session.checkpoints.wanted:

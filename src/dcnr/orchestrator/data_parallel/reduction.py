@@ -1,11 +1,11 @@
-"""How the sums of one step get to the updaters.
+"""Gradient reduction: a sharded tree reduction of the contributors' quantized gradient sums to the updaters.
 
-An updater that received every sum would need as many times longer as there are contributors. So each slice has a tree of *adders*: a group
-of contributors sends it to one adder, who sends the total on. Each contributor sends one sum, and receives about one. Whole numbers have the
-same total in any tree, so an adder can be replaced at any time.
+An updater that received every sum would be the bottleneck. So each shard has a tree of *reducers*: several contributors send the shard to
+one reducer, which sends their total on. Each contributor sends one sum and receives about one, as in a reduce-scatter. Integers have the
+same total in any tree, so a reducer can be replaced at any time.
 
-Only who has made a piece sends it. If that PNode is lost before the piece has arrived, a total is added again, and the microbatches of a
-sum are computed again.
+Only the PNode that made a shard sends it. If that PNode is lost before the shard has arrived, a total is reduced again, and the
+microbatches of a sum are recomputed.
 """
 
 from __future__ import annotations
@@ -24,60 +24,60 @@ from dcnr.protocol.ranges import Ranges, joined
 
 
 class ReducedStep(Protocol):
-    """The step whose sums are added."""
+    """The interface of a data-parallel step to its gradient reduction."""
 
     def updaters(self) -> Sequence[PeerId]: ...
 
     def reducers(self) -> Sequence[PeerId]:
-        """The PNodes that can add."""
+        """The PNodes that can be reducers."""
 
     def void(self, microbatches: Ranges) -> None:
-        """The sum of these is lost."""
+        """Recompute these microbatches, because their gradient sum is lost."""
 
     def leave_out(self, peer: PeerId, reason: str) -> None:
-        """Go on without a PNode, if that is possible."""
+        """Drop a PNode from the step, if that is possible."""
 
     def refuse(self, peer: PeerId, reason: str) -> None:
-        """None of the sums of a contributor counts, and it is left out."""
+        """Discard all sums of a contributor, and drop it from the step."""
 
     def doubt(self, peer: PeerId) -> None:
-        """A PNode has held up the step."""
+        """Count against a PNode that it has delayed the step."""
 
     def later(self, then: Callable[[], None]) -> None:
-        """Call a function when what has failed may be tried again."""
+        """Call ``then`` when a failed transfer may be retried."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Shard:
-    """A slice of a sum, or the total of an adder."""
+    """One shard of a contributor's gradient sum, or of a reducer's total."""
 
     object: m.Slice
     microbatches: Ranges
     digest: Sha256 = Sha256("")
-    """That its maker has signed; empty = that one is trusted."""
+    """The hash of the shard's values that its maker has signed; empty = the maker is trusted."""
     maker: PeerId | None
-    """``None`` = it is lost."""
+    """The PNode that made the shard; ``None`` = it is lost."""
     at: set[PeerId]
-    """Those that have it."""
+    """The PNodes that have the shard."""
     sending: dict[PeerId, OrderId | None] = field(default_factory=dict)
-    """By destination; ``None`` = it has failed, and is tried again later."""
+    """The shard's open transfers, by destination; ``None`` = the transfer has failed and is retried later."""
     failures: Counter[PeerId] = field(default_factory=Counter)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _TreeNode:
-    """Where pieces of one slice meet: at an adder or, without a parent, at the updaters."""
+    """A node of one shard's reduction tree: a reducer or, at the root, the updaters."""
 
     index: int
     parent: _TreeNode | None
     children: list[_TreeNode] = field(default_factory=list)
     shards: dict[Ranges, _Shard] = field(default_factory=dict)
-    """Slices of sums."""
+    """The shards of contributors' sums that are sent directly to this tree node."""
     reducer: PeerId | None = None
     adding: OrderId | None = None
     total: _Shard | None = None
     sums: int = 0
-    """Number of sums here and below."""
+    """Number of contributors' sums in this subtree."""
 
     def inputs(self) -> list[_Shard]:
         return [*self.shards.values(), *(child.total for child in self.children if child.total is not None)]
@@ -90,39 +90,39 @@ class _TreeNode:
 
 
 class TreeReduction:
-    """See the module's docstring. Every change is followed by :meth:`advance`."""
+    """Reduces the gradient sums of one step to the updaters, with one tree per shard. Call :meth:`advance` after every change."""
 
     def __init__(
         self, step: ReducedStep, orders: TransferOrders, limits: Limits, *, number: int, shards: int, senders: int
     ) -> None:
-        """``number``: of the step. ``senders``: how many contributors are expected."""
+        """``number`` is the step, and ``senders`` the expected number of contributors."""
         self._step, self._orders, self._limits = step, orders, limits
         self._number = number
         self._roots = [_TreeNode(index=index, parent=None) for index in range(shards)]
         self._direct = senders <= limits.direct_senders_most
         self._places: list[Sequence[_TreeNode]] = []
-        """For each of the next senders, the junction of each slice."""
+        """Free leaf positions for further senders: one tree node per shard."""
         self._expected = senders
         self._place_of: dict[PeerId, Sequence[_TreeNode]] = {}
         self._involved = set(step.updaters())
-        """Those that send, add or update."""
+        """The PNodes that send, reduce or update."""
         self._delivered: set[PeerId] = set()
-        """Those that have sent something to another PNode."""
+        """The PNodes that have delivered a shard to another one."""
         self._reached: set[PeerId] = set()
-        """Those that have received something."""
+        """The PNodes that have received a shard."""
         self._sums: dict[Ranges, tuple[PeerId, Sequence[_TreeNode]]] = {}
         self._complete = False
-        """The sums have all microbatches."""
+        """Whether the sums in the reduction cover all microbatches."""
         self._changed: dict[_TreeNode, None] = {}
         self._without_reducer: dict[_TreeNode, None] = {}
         self._shunned: set[PeerId] = set()
-        """Adders that have failed in this step."""
+        """Reducers that have failed in this step."""
         self._forgiving = False
-        """All have failed, and will be tried again."""
+        """Whether all reducers have failed, and a retry with them is scheduled."""
         self._blamed: Counter[PeerId] = Counter()
-        """By sender: the number of adders that it could not reach."""
+        """Per sender, the number of reducers that it could not reach."""
         self._turn = number * shards
-        """Adders take turns, also from step to step."""
+        """Round-robin counter by which reducers are chosen, also across steps."""
         self._received: dict[PeerId, list[Sha256]] = {}
 
     # --- sums ---------------------------------------------------------------------------------------------
@@ -130,7 +130,7 @@ class TreeReduction:
     def take(
         self, peer: PeerId, microbatches: Ranges, objects: Sequence[m.Slice], digests: Sequence[Sha256] = ()
     ) -> None:
-        """A contributor has written a sum that counts. With ``digests``, it is not trusted, and an adder checks each slice."""
+        """Add a contributor's complete sum to the reduction. With ``digests``, the sum is untrusted, and a reducer checks each shard."""
         if peer not in self._place_of:
             few = len(self._place_of) < self._limits.direct_senders_most
             self._place_of[peer] = self._roots if self._direct and few and not digests else self._next_place()
@@ -145,7 +145,7 @@ class TreeReduction:
             self._count(node, 1)
 
     def _next_place(self) -> Sequence[_TreeNode]:
-        """If more PNodes send than were expected, for example to a new owner, they get another tree, for as many as all before."""
+        """The next free leaf position. If more PNodes send than expected, for example to a new owner, a tree for as many again is added."""
         if not self._places:
             group = self._limits.reducer_fan_in
             senders = max(self._expected, len(self._place_of), group)
@@ -154,7 +154,7 @@ class TreeReduction:
         return self._places.pop()
 
     def void(self, microbatches: Ranges) -> None:
-        """A sum does not count. Nothing happens if that is known."""
+        """Remove a sum from the reduction, if it is still in it, and have its microbatches recomputed."""
         if microbatches in self._sums:
             self._complete = False
             for node in self._sums.pop(microbatches)[1]:
@@ -163,36 +163,36 @@ class TreeReduction:
             self._step.void(microbatches)
 
     def makers(self) -> dict[Ranges, PeerId]:
-        """The sums that count, with their contributors."""
+        """The microbatches of each sum in the reduction, with the sum's contributor."""
         return {microbatches: peer for microbatches, (peer, _) in self._sums.items()}
 
     def _count(self, leaf: _TreeNode, sums: int) -> None:
-        """A sum more or less: the totals above it are not those that are wanted."""
+        """Count a sum that was added to or removed from a leaf, and discard the totals above it."""
         for node in leaf.upwards():
             node.sums += sums
             self._drop_total(node)
 
     def complete(self) -> None:
-        """The sums have each microbatch, so their totals are wanted."""
+        """Let the reducers compute their totals, because the sums now cover every microbatch."""
         if not self._complete:
             self._complete = True
             self._changed |= dict.fromkeys(_below(self._roots))
 
     def summands(self) -> tuple[m.Summand, ...] | None:
-        """What has each microbatch once for each slice, when all updaters have it. ``None`` = not yet."""
+        """The inputs of the optimizer step, which cover each microbatch once per shard. ``None`` = not all updaters have them yet."""
         updaters = self._step.updaters()
         if not self._complete or not all(self._has_all(root, updaters) for root in self._roots):
             return None
         return tuple(summand for root in self._roots for summand in _summands(root))
 
     def lacking(self, updater: PeerId) -> int:
-        """The number of pieces that wait for an updater."""
+        """The number of shards that an updater has yet to receive."""
         return sum(updater not in shard.at for root in self._roots for shard in root.inputs())
 
     # --- losses -------------------------------------------------------------------------------------------
 
     def lost(self, peer: PeerId) -> None:
-        """A PNode sends and adds nothing any more. Only an updater still has what it has received."""
+        """Replace a lost PNode as a sender and reducer. Only an updater still has the shards that it has received."""
         if peer not in self._involved:
             return
         stays = peer in self._step.updaters()
@@ -209,8 +209,8 @@ class TreeReduction:
                     self._changed[node] = None
 
     def end(self, needed: Collection[Sha256] = ()) -> None:
-        """The step is done, or given up. Nothing is called afterwards. ``needed``: objects that stay, even if a stranger has called them its
-        sum."""
+        """Cancel all transfers, and let PNodes delete the shards that they have received. ``needed`` objects stay, even if an untrusted
+        PNode has named them as its sum."""
         for node in _below(self._roots):
             self._drop_total(node)
             for shard in node.shards.values():
@@ -219,7 +219,7 @@ class TreeReduction:
             self._orders.unused(peer, (sha256 for sha256 in objects if sha256 not in needed))
 
     def _dismiss(self, node: _TreeNode) -> None:
-        """Another adder is chosen if the total is still needed."""
+        """Remove the reducer of a tree node. Another one is chosen if the total is still needed."""
         node.reducer = None
         self._stop_adding(node)
         for shard in node.inputs():
@@ -229,7 +229,7 @@ class TreeReduction:
         if node.total is not None:
             self._stop_sending(node.total)
             node.total = None
-            # Nobody has cared meanwhile whether the pieces below it are still there.
+            # Nobody has checked meanwhile whether the shards below it are still there.
             self._changed |= dict.fromkeys(_below(node.children))
         self._stop_adding(node)
 
@@ -248,7 +248,7 @@ class TreeReduction:
     # --- what is missing ----------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Give the orders that follow from what has changed."""
+        """Choose reducers, and order the transfers and additions that the changes since the last call need."""
         self._changed |= self._without_reducer
         self._without_reducer = {}
         reducers: list[PeerId] | None = None
@@ -273,7 +273,7 @@ class TreeReduction:
         if found and not able and not self._forgiving:
             self._forgiving = True
             self._step.later(self._forgive)
-        # The lines of the updaters are needed for the totals.
+        # The uplinks of the updaters are needed for the totals.
         others = [peer for peer in able if peer not in self._step.updaters()]
         return others if len(others) > self._limits.direct_senders_most else able
 
@@ -339,7 +339,7 @@ class TreeReduction:
             self._blame(node, shard, shard.maker, peer, outcome.failure)
 
     def _blame(self, node: _TreeNode, shard: _Shard, sender: PeerId, peer: PeerId, failure: str) -> None:
-        """A piece has not arrived at ``peer``. Either of the two may be at fault."""
+        """Decide whether the sender or the receiver ``peer`` is at fault for a failed transfer, and drop or replace it."""
         limits, failures, guilty = self._limits, shard.failures[peer], failure == LATE
         if node.reducer is None:
             # Updaters are not replaced so soon. One that lacks what the other one has is.
@@ -384,7 +384,7 @@ class TreeReduction:
 
 
 def _grow(parent: _TreeNode, senders: int, group: int) -> list[_TreeNode]:
-    """Add a tree below a junction, in which no adder receives more than ``group`` pieces. Returns its leaves."""
+    """Add a subtree below a tree node, in which no reducer receives more than ``group`` shards. Returns its leaves."""
     node = _TreeNode(index=parent.index, parent=parent)
     parent.children.append(node)
     if senders <= group:
@@ -394,7 +394,7 @@ def _grow(parent: _TreeNode, senders: int, group: int) -> list[_TreeNode]:
 
 
 def _below(level: Sequence[_TreeNode]) -> Iterator[_TreeNode]:
-    """These junctions, and all below them."""
+    """The given tree nodes and all their descendants, breadth first."""
     while level:
         yield from level
         level = [child for node in level for child in node.children]

@@ -1,4 +1,4 @@
-"""What the PNodes of a session with contributors have to send, get and add, until each has said how it has ended."""
+"""Orders to PNodes to send, fetch or reduce shards, which stay open until the PNode reports an outcome or they time out."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from dcnr.protocol import messages as m
 
 OnEnded = Callable[[m.Outcome], None]
 LATE = "it was not done in time"
-"""The failure of an order that the owner has given up."""
+"""The failure text of an order that has timed out, or whose PNode is lost."""
 FAILURE_CHARACTERS = 300
-"""So much of the reason of a failure is passed on in events."""
+"""Maximum length of a PNode's failure text in events."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrderTimeouts:
-    """Seconds after which an order is given up."""
+    """Seconds after which an order to send, fetch or reduce times out."""
 
     send_s: float
     get_s: float
@@ -28,7 +28,7 @@ class OrderTimeouts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrderId:
-    """One that was given."""
+    """Identifies a transfer or reduction order that was given to a PNode."""
 
     peer: PeerId
     number: int
@@ -36,7 +36,7 @@ class OrderId:
 
 @dataclass(slots=True, kw_only=True)
 class _OpenOrders:
-    """Of one PNode, by number."""
+    """The open orders of one PNode, by number."""
 
     send: dict[int, m.Transfer] = field(default_factory=dict)
     get: dict[int, m.Transfer] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class _OpenOrders:
 
 
 class TransferOrders:
-    """See the module's docstring. ``neighbour`` gives the addresses of a PNode. Nothing is sent before :meth:`messages`."""
+    """The open transfer and reduction orders of a session's PNodes. Nothing is sent before :meth:`messages`."""
 
     def __init__(
         self, neighbour: Callable[[PeerId], m.Neighbour], now: Callable[[], Instant], patience: OrderTimeouts
@@ -65,7 +65,7 @@ class TransferOrders:
         """Objects that each PNode was recently told to delete, and until when that is repeated on a new link. Nothing confirms it."""
 
     def next_number(self) -> int:
-        """For an order or a message: higher than all before."""
+        """A new sequence number for an order or a message."""
         self._number += 1
         return self._number
 
@@ -103,16 +103,16 @@ class TransferOrders:
         return self._open.setdefault(peer, _OpenOrders())
 
     def cancel(self, order: OrderId) -> None:
-        """Nobody hears of its end. It may have ended already."""
+        """Cancel an order without calling its callback. It may have ended already."""
         if order.peer in self._open and self._open[order.peer].pop(order.number) is not None:
             self._changed[order.peer] = None
 
     def unused(self, peer: PeerId, objects: Iterable[Sha256]) -> None:
-        """Let a PNode delete what others have sent to it."""
+        """Let a PNode delete shards that others have sent to it."""
         self._of(peer).unused += objects
 
     def repeat(self, peer: PeerId) -> None:
-        """A link was opened: an older one may have lost orders or outcomes."""
+        """Resend a PNode's orders on its new link, because the previous one may have lost orders or outcomes."""
         if deleted := self._deleted.pop(peer, None):
             self.unused(peer, deleted)
         if peer in self._open:
@@ -124,7 +124,7 @@ class TransferOrders:
                 ended(replace(outcome, failure=outcome.failure[:FAILURE_CHARACTERS]))
 
     def give_up(self, lost: PeerId | None = None) -> None:
-        """End the orders that take too long, or all of a PNode that is lost."""
+        """Fail the orders that have timed out, or all orders of a ``lost`` PNode."""
         now = self._now()
         if lost is None:
             self._deleted = {
@@ -139,7 +139,7 @@ class TransferOrders:
     def messages(
         self, session: SessionId, epoch: Epoch, away: Callable[[PeerId], bool] = lambda peer: False
     ) -> Iterator[tuple[PeerId, m.Exchange]]:
-        """For the PNodes whose orders have changed. Those that are ``away`` get theirs after :meth:`repeat`."""
+        """The ``Exchange`` message for each PNode whose orders have changed. PNodes that are ``away`` get theirs after :meth:`repeat`."""
         changed, self._changed = self._changed, {}
         for peer in filterfalse(away, changed):
             orders_of = self._open[peer]

@@ -1,7 +1,7 @@
-"""The two updaters of a session with contributors: the host of the placement and its twin.
+"""Failover between the two updaters of a data-parallel session.
 
-Both get all sums and publish the same weights, so either can go on alone. If one is lost, leaves, fails or holds the other one up,
-``Replace`` is appended, and no step is computed again. :mod:`dcnr.orchestrator.session.moves` finds a second one again.
+Both get all gradients and publish the same weights, so either can go on alone. If one is lost, leaves, fails or straggles, ``Replace`` is
+appended, and no step is recomputed. :mod:`dcnr.orchestrator.data_parallel.recruiting` finds a second one again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dcnr.session.log import PLACING, Kind
 
 
 class UpdaterFailover:
-    """See the module's docstring. Nothing happens here in a pipeline, or with one updater."""
+    """Drops one of two updaters. ``lagging`` returns the one for which the step waits; ``replaced`` is called after one was dropped."""
 
     def __init__(
         self,
@@ -28,26 +28,26 @@ class UpdaterFailover:
     ) -> None:
         self._session, self._placing, self._lagging, self._replaced = session, placing, lagging, replaced
         self._replacing: PeerId | None = None
-        """The one whose loss is being logged."""
+        """The updater whose ``Replace`` entry is being written."""
         self._since = (session.effects.now, 0)
-        """Since when a step is known to be the newest one that is done."""
+        """The time since which no further step has been done, and the newest done step."""
         self._awaited: tuple[PeerId, int] | None = None
-        """The one for which the other one waits, and after which step."""
+        """The lagging updater whose deadline is running, and the newest done step."""
 
     def begin(self) -> None:
-        """A placement is in the log."""
+        """Reset the failover state for a new placement."""
         self._replacing = self._awaited = None
         self._since = (self._session.effects.now, self._session.state.base.step)
 
     def other(self, peer: PeerId) -> PeerId | None:
-        """The second updater beside ``peer``; ``None`` = ``peer`` is not one of two."""
+        """The updater beside ``peer``; ``None`` = ``peer`` is not one of two updaters."""
         both = self._session.state.updaters
         return next((other for other in both if other != peer), None) if peer in both else None
 
     # --- losses ---------------------------------------------------------------------------------------------
 
     def lost(self, peer: PeerId, reason: str) -> bool:
-        """Go on with the other updater alone; ``False`` = that is not possible."""
+        """Drop a lost updater and go on with the other one. Returns whether that is possible."""
         session, other = self._session, self.other(peer)
         if other is None or not session.running:
             return False
@@ -62,7 +62,7 @@ class UpdaterFailover:
         return True
 
     def give_up(self, peer: PeerId, reason: str) -> bool:
-        """The same for one that is still connected. If that happens often, other PNodes are preferred to it."""
+        """Drop an updater that is still connected, as :meth:`lost` does. If that happens often, placement prefers other PNodes."""
         new = self._replacing is None
         if not self.lost(peer, reason):
             return False
@@ -71,7 +71,7 @@ class UpdaterFailover:
         return True
 
     async def _log(self, peer: PeerId, reason: str) -> None:
-        """Append ``Replace``, and tell the clients."""
+        """Append ``Replace`` for a dropped updater, and tell the clients."""
         session, other = self._session, self.other(peer)
         await session.log.written(Kind.REPLACE, lambda index: {"lost": peer})
         session.effects.emit("updater_lost", session.id, {"lost": peer, "by": other, "reason": reason})
@@ -108,7 +108,7 @@ class UpdaterFailover:
     # --- updaters that are still there ----------------------------------------------------------------------
 
     def heartbeat(self, peer: PeerId) -> None:
-        """Called with the heartbeats of a PNode. An updater that leaves is let go, and one that is behind is watched."""
+        """After an updater's heartbeat: drop it if it leaves, and start a deadline for the updater that lags."""
         session, steps = self._session, self._session.steps
         if steps is None or not session.running or self._replacing is not None or self.other(peer) is None:
             return
@@ -126,7 +126,7 @@ class UpdaterFailover:
                 self._wait_for(awaited)
 
     def _wait_for(self, awaited: tuple[PeerId, int]) -> None:
-        """It may need twice as long as the other one has, and the time to get what it lacks: states, or a sum."""
+        """Drop a lagging updater unless it catches up in twice the other one's time, plus the time to download its states or a sum."""
         session, effects, limits = self._session, self._session.effects, self._session.effects.limits
         peer, step = awaited
         size_bytes = sum(info.parameter_bytes for info in session.network.vnodes.values())

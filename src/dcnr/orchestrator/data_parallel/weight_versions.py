@@ -1,4 +1,4 @@
-"""The weights that the updaters of a session have published, and which of them lead from older weights to the newest ones."""
+"""The weight versions that the updaters have published, as full weights and as deltas."""
 
 from __future__ import annotations
 
@@ -9,28 +9,27 @@ from dcnr.protocol import messages as m
 
 
 class WeightVersions:
-    """See the module's docstring. ``kept``: for how many steps the changes are kept."""
+    """Tracks the published weight versions, and finds the deltas that lead to the newest one. Deltas are ``kept`` for so many steps."""
 
     def __init__(self, kept: int) -> None:
         self._kept = kept
         self._pending: dict[PeerId, m.Published] = {}
-        """What each updater has published of the step after the newest one."""
+        """Per updater, its result of a step on which not all updaters have reported yet."""
         self.objects: dict[m.Weights, set[PeerId]] = {}
-        """The newest complete weights and the changes that are kept, with the updaters that have them. Two updaters have different objects for
-        the same weights if their libraries code them differently."""
+        """The newest full weights and the kept deltas, with the updaters that have them. Two updaters have different objects for the same
+        weights if their libraries compress them differently."""
         self._paths: dict[str, tuple[m.Weights, ...] | None] = {}
         self.step = -1
-        """The newest version is that after this step; -1 = none is known."""
+        """The step after which the newest version was published; -1 = none is known."""
         self.name = ""
         self._earlier = ""
 
     def read_by(self, step: int) -> str:
-        """The version with which a step is computed: the next one or, with a delay, the one after it."""
+        """The weight version with which ``step`` is computed. That is the next step or, with a delay, the one after it."""
         return self._earlier if step == self.step + 1 else self.name
 
     def record(self, peer: PeerId, message: m.Published, updaters: Collection[PeerId]) -> m.Published | None:
-        """An updater has published something. Returns the message that all have sent for a new step, once. They are not equal if
-        :meth:`differ` says so."""
+        """Record an updater's published weights. Returns the result of a new step, once, when all updaters have published the same."""
         if message.step == self.step and message.version == self.name:
             self._add(peer, message)
         if message.step <= self.step:
@@ -40,7 +39,7 @@ class WeightVersions:
         return self.agreed(updaters)
 
     def agreed(self, updaters: Collection[PeerId]) -> m.Published | None:
-        """The same, when ``updaters`` has changed."""
+        """Accept and return the result of a new step if all of ``updaters`` have published the same one."""
         self.objects = {weights: peers for weights, peers in self.objects.items() if not peers.isdisjoint(updaters)}
         self._paths = {}
         pending = {peer: self._pending[peer] for peer in updaters if peer in self._pending}
@@ -62,7 +61,7 @@ class WeightVersions:
         return len(pending) > len({step for step, _ in pending})
 
     def behind(self, updaters: Collection[PeerId]) -> PeerId | None:
-        """An updater that has not published what another one has."""
+        """The updater that has not published a step which the other one has."""
         steps = {peer: self._pending[peer].step if peer in self._pending else self.step for peer in updaters}
         return next((peer for peer, step in steps.items() if step < max(steps.values())), None)
 
@@ -78,7 +77,7 @@ class WeightVersions:
         self._paths = {}
 
     def path(self, version: str) -> tuple[m.Weights, ...] | None:
-        """The objects that lead from a version to the newest one. ``None`` = there is no way without new complete weights."""
+        """The weight objects that lead from a version to the newest one. ``None`` = that needs new full weights."""
         if version not in self._paths:
             found = self._changes(version)
             for weights in self.objects:
@@ -88,12 +87,12 @@ class WeightVersions:
         return self._paths[version]
 
     def is_near(self, version: str) -> bool:
-        """Whether only changes lead from a version to the newest one."""
+        """Whether deltas alone lead from a version to the newest one."""
         path = self.path(version)
         return path is not None and not any(each.complete for each in path)
 
     def _changes(self, version: str) -> tuple[m.Weights, ...] | None:
-        """Those since a version, if all are there."""
+        """The deltas from a version to the newest one; ``None`` = some are no longer kept."""
         found: list[m.Weights] = []
         while version != self.name:
             change = next((w for w in self.objects if not w.complete and w.before == version), None)

@@ -1,4 +1,4 @@
-"""The open microbatches of a session. Hosts receive references to their rows, not the rows themselves."""
+"""The microbatches in flight in a pipeline. Hosts receive references to their examples, not the examples themselves."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 
 Key = tuple[int, int]
-"""(step, microbatch)."""
+"""Key of a microbatch: (step, microbatch)."""
 
 
 class OpenMicrobatches:
-    """The messages to the hosts of sources and costs, which are repeated on a new link, unless the host has accepted them.
+    """Sends ``OpenMicrobatch`` to the hosts of inputs and losses, and resends it on a new link until the microbatch is done.
 
-    Only hosts of older versions say that they have accepted one.
+    Hosts of older versions acknowledge the message, which ends the resending.
     """
 
     def __init__(self, effects: Effects, id: SessionId, batches: Batches) -> None:
@@ -26,7 +26,7 @@ class OpenMicrobatches:
         self._waiting: dict[Key, set[PeerId]] = {}
 
     def open(self, state: SessionState, step: int, microbatch: int, *, done_step: int) -> None:
-        """Send references to the rows of a microbatch to the hosts in ``state``'s placement."""
+        """Open a microbatch: send references to its examples to the hosts in ``state``'s placement."""
         messages = self.messages(state, step, microbatch, done_step=done_step)
         self._opened[(step, microbatch)] = messages
         self._waiting[(step, microbatch)] = set(messages)
@@ -36,7 +36,7 @@ class OpenMicrobatches:
     def messages(
         self, state: SessionState, step: int, microbatch: int, *, done_step: int = 0
     ) -> dict[PeerId, m.OpenMicrobatch]:
-        """What opens a microbatch at each host that needs its rows."""
+        """The ``OpenMicrobatch`` message for each host or twin that needs the microbatch's examples."""
         record = self._batches.record
         token = self._effects.token(f"rows/{record.dataset}")
         by_peer: dict[PeerId, dict[str, None]] = {}
@@ -84,13 +84,13 @@ class OpenMicrobatches:
         self._waiting.pop((step, microbatch), None)
 
     def repeat_to(self, peer: PeerId) -> None:
-        """A link was opened: repeat the messages without an answer."""
+        """Resend the unacknowledged open microbatches on a host's new link."""
         for key, messages in self._opened.items():
             if peer in messages and peer in self._waiting[key]:
                 self._effects.send(peer, messages[peer])
 
     def clear(self) -> None:
-        """Forget everything, because the placement has changed or ended."""
+        """Forget all open microbatches, because the placement has changed or ended."""
         self._opened = {}
         self._waiting = {}
 

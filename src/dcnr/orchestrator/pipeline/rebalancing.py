@@ -21,8 +21,7 @@ class Rebalancing:
             self._session.effects.flows.start(self._rebalance(problem))
 
     async def _rebalance(self, problem: Problem) -> None:
-        """Move only if the predicted gain, at the measured speed, is much larger than the cost of a move, or if parts that only one PNode
-        computes can get a second one."""
+        """Move if the predicted gain, at the measured speed, is much larger than the cost of a move, or if a stage can get a twin."""
         session, effects = self._session, self._session.effects
         answer = await self._moves.planned(problem)
         steps, state, limits = session.steps, session.state, effects.limits
@@ -48,7 +47,7 @@ class Rebalancing:
         after_s = max((stage.seconds for stage in answer.stages.values()), default=before_s)
         step_s = (effects.now - since) / done
         gain_s = (1.0 - after_s / before_s) * step_s * (steps.recipe.steps - steps.next_step) if before_s > 0 else 0.0
-        # At most, the host with the slowest line sends all states.
+        # At worst, the host with the slowest uplink sends all states.
         speeds = [effects.nodes.upload_speed(peer).bytes_per_s for peer in session.hosts()]
         sending_s = max((session.peer_snapshots.size_bytes / speed for speed in speeds if speed), default=0.0)
         cost_s = limits.move_cost_s + sending_s

@@ -1,1 +1,1 @@
-"""One session, as its owner decides about it."""
+"""The owner of one training session, and its controllers that both training strategies share."""

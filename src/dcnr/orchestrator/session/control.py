@@ -1,4 +1,4 @@
-"""What clients ask of a session: to stop or suspend it, to resume it, also with more steps, or to delete it."""
+"""Client commands on a session: stop, suspend, resume or extend, and delete."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dcnr.session.log import Extension, Kind
 
 
 class Control:
-    """See the module's docstring. Each function raises :class:`Refused` in a phase that does not allow it."""
+    """Carries out client commands on a session. Each method raises :class:`Refused` in a phase that does not allow it."""
 
     def __init__(self, session: Session, placing: Placing) -> None:
         self._session, self._placing = session, placing
@@ -29,8 +29,7 @@ class Control:
             session.emit(events.Stopped(step=session.state.newest().step))
 
     def suspend(self) -> None:
-        """Store the state after the next step, then end, so that :meth:`resume` continues from there. A session that waits
-        ends at its newest commit. Call ``advance`` of the owner afterwards."""
+        """Suspend the session after a checkpoint of its next step, or at its newest checkpoint if it waits. Call ``advance`` afterwards."""
         session = self._session
         if session.phase not in ONGOING:
             raise Refused(f"the session is {session.phase}")
@@ -42,8 +41,7 @@ class Control:
             session.suspend(session.state.newest().step, events.REQUESTED)
 
     async def resume(self, extension: Extension | None = None) -> None:
-        """Let the session continue from its newest commit, with ``extension`` for more steps. Call ``placing.place`` of the owner
-        afterwards."""
+        """Resume the session from its newest checkpoint, with ``extension`` for more steps. Call ``placing.place`` afterwards."""
         session, steps = self._session, self._session.recipe.steps
         if session.phase is Phase.FINISHED and extension is None:
             raise Refused(
@@ -64,7 +62,7 @@ class Control:
         self._placing.begin_again()
 
     async def delete(self) -> None:
-        """Write the log's last entry."""
+        """Delete an ended session by appending ``Delete``, the last entry of its log."""
         session = self._session
         if session.phase not in ENDED:
             raise Refused(f"the session is {session.phase}: stop it first, with `dcnr session stop`")

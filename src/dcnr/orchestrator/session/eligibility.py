@@ -14,7 +14,7 @@ EXCLUDED = "its results for this session were wrong, or it has held up steps"
 
 
 def missing_software(session: Session, node: Node) -> str:
-    """What the installation of a PNode lacks for any part in a session; '' = nothing."""
+    """The software that a PNode lacks to take part in a session, as a sentence for users; '' = nothing."""
     offered = node.capabilities
     types = announced(offered.catalogue, offered.node_types)
     if types and not session.node_types <= types:

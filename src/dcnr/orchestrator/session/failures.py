@@ -1,6 +1,8 @@
-"""What a session does about failed tasks and numbers that are not finite: it rolls back once. The second failure at the same step ends
-it. In a community, one PNode alone cannot end a session: other PNodes first compute again what is not finite, and if a PNode fails twice
-at a step, the session continues without it if others have room. It also continues without a PNode that uploads states whose bytes are wrong."""
+"""Handles failed tasks and non-finite numbers: the session rolls back once, and a second failure at the same step ends it.
+
+In a community, one PNode alone cannot end a session. Other PNodes first recompute a non-finite step, and if a PNode fails twice at a step,
+the session continues without it if others have room. It also excludes a PNode that uploads corrupt states.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +22,13 @@ class Failures:
     def __init__(self, session: Session, placing: Placing) -> None:
         self._session, self._placing = session, placing
         self._hosts: dict[int, PeerId] = {}
-        """By step: the PNode that has failed."""
+        """Per step, the PNode that failed at it first."""
         self._refused: dict[PeerId, int] = {}
-        """PNodes of which a state was refused, with the step of the newest commit at that time."""
+        """PNodes whose uploaded state was refused as corrupt, with the step of the newest checkpoint at that time."""
         self._confirming: StepMachine | None = None
-        """That of the placement in which others compute a step again, because it has numbers that are not finite."""
+        """Step tracker of the placement whose non-finite step auditors are recomputing."""
         self._deciding: StepMachine | None = None
-        """That of the placement in which a PNode has failed twice, until it is known whether others have room for the session."""
+        """Step tracker of the placement in which a PNode has failed twice, until it is known whether others have room for the session."""
 
     def inherited(self, message: m.Message) -> None:
         """Count a step that an updater found not to be finite for a previous owner, which has not logged it. A rollback follows."""
@@ -38,7 +40,7 @@ class Failures:
             self._placing.new_failures.append((message.step, message.not_finite[0]))
 
     def waits(self) -> bool:
-        """Whether nothing may be opened until others have computed a step again."""
+        """Whether training must pause until auditors have recomputed a non-finite step."""
         return self._confirming is not None and self._confirming is self._session.steps
 
     def check_finite(self, step: int) -> None:
@@ -91,7 +93,7 @@ class Failures:
                 session.effects.flows.start(self._fail(step, vnode, reason))
             return
         if cause == "data":
-            # Rows are never skipped: if some cannot be read, suspend the session, so that it can be resumed.
+            # Examples are never skipped: if some cannot be read, suspend the session, so that it can be resumed.
             session.suspend(step, reason)
             return
         self._hosts[step] = host
@@ -116,8 +118,8 @@ class Failures:
             self._placing.roll_back()
 
     def state_refused(self, peer: PeerId, reason: str) -> None:
-        """The data service has refused a host's state, because its bytes do not have the hash or size that the host has announced. That may
-        happen once. If it happens again before the next commit, the session could never store anything with this host."""
+        """Handle a host's state upload that does not have its announced hash or size. That may happen once. If it happens again before the
+        next checkpoint, the session excludes the host, because it could never store anything with it."""
         session, newest = self._session, self._session.state.newest().step
         hosted = tuple(v for v, spot in session.state.placement.items() if spot.peer == peer)
         if not session.running or not hosted:
@@ -132,7 +134,7 @@ class Failures:
             self._placing.roll_back()
 
     def _state_unreadable(self, vnode: VNodeId, reason: str) -> None:
-        """A host could not read its state: find out whether the commit is damaged or the error was temporary."""
+        """Handle a host that could not load its state: check whether the checkpoint is damaged or the error was temporary."""
         session = self._session
         base, peer_snapshots, commits = session.state.base, session.peer_snapshots, session.commits
         if base.manifest is None and session.record.init is not None:

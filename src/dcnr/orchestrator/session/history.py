@@ -20,7 +20,7 @@ from dcnr.session.recipe import Recipe
 
 
 class History:
-    """See the module's docstring."""
+    """The ``step_done`` and ``evaluated`` events of a session, including those of earlier owners."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class History:
         return self.steps[-1].step if self.steps else 0
 
     async def load(self) -> None:
-        """Read the history before this start: the steps up to the newest commit, with their losses."""
+        """Load the losses of the steps up to the newest checkpoint from the store."""
         known, self._inherited = self._commits, self._log.state.last
         await known.load_losses()
         self.steps = [
@@ -70,8 +70,8 @@ class History:
         return [data for _, data in sorted((self._evaluated | self._evaluations.results).items())]
 
     async def count_targets(self) -> None:
-        """Find out first which targets are ignored, if this orchestrator has not continued the session itself. Raises
-        :class:`InvalidData`."""
+        """Count the valid targets of the dataset, and correct the token counts of past steps, if this orchestrator has only followed the
+        session. Raises :class:`InvalidData`."""
         if self._batches.targets is UNCOUNTED:
             self._batches.targets = await load_targets(self._effects, self._batches.network, self._batches.record)
             self.steps = [replace(event, tokens=self._tokens(event.step)) for event in self.steps]

@@ -24,18 +24,18 @@ class Moves:
         self._session, self._placing = session, placing
         self._planning = False
         self._found: Problem | None = None
-        """The situation for which a placement was found, to which a move is in progress."""
+        """The placement problem whose solution the session is moving to."""
         self._hopeless: tuple[Problem, str] | None = None
-        """The situation for which no placement was found, and the reason."""
+        """The newest placement problem that had no solution, and the reason."""
         self._confined: Problem | None = None
-        """The situation for which there was no placement without two hosts that cannot reach each other."""
+        """The newest placement problem that had no solution without two hosts that cannot reach each other."""
 
     @property
     def running_since(self) -> tuple[Instant, int]:
         return self._placing.running_since
 
     def problem(self) -> Problem:
-        """Without the PNodes that leave, and without one of two that cannot reach each other."""
+        """The placement problem for a move: without the PNodes that leave, and without one of two that cannot reach each other."""
         return self._placing.problem(last_resort=True)
 
     async def planned(self, problem: Problem) -> Placement | str:
@@ -45,14 +45,16 @@ class Moves:
         return answer
 
     def drain(self) -> None:
-        """Open nothing beyond the next state that is complete. Then :meth:`place` is called."""
+        """Drain the steps in flight: begin no step after the next snapshot. The owner then calls :meth:`place`."""
         self._session.peer_snapshots.wanted = True
         self._session.advance()
 
     def move_if_needed(self) -> None:
         """Start a move if a host leaves or another placement would be much better, unless one is in progress."""
         session, effects = self._session, self._session.effects
-        if self._planning or not session.running or session.state.two_updaters:  # One of them just goes on alone.
+        if (
+            self._planning or not session.running or session.state.two_updaters
+        ):  # If one of two updaters leaves, the other one goes on alone.
             return
         if self._placing.leaving():
             problem = self.problem()
@@ -65,7 +67,7 @@ class Moves:
             session.strategy.improve_placement()
 
     async def _replace_leaving(self, problem: Problem) -> None:
-        """Look for a placement without the hosts that leave, once for every situation."""
+        """Look for a placement without the hosts that leave, once per placement problem."""
         session = self._session
         answer = await self.planned(problem)
         if not session.running or not self._placing.leaving():
@@ -88,8 +90,7 @@ class Moves:
         self._session.advance()
 
     def place(self) -> None:
-        """Called when the pipeline is empty and the state is complete. Until a new placement is found and logged, the session
-        can still continue with the old one."""
+        """Place the drained session from its complete snapshot. Until a new placement is logged, it can still continue with the old one."""
         if not self._planning:
             heir = None if self._placing.leaving() else self._session.peer_snapshots.heir
             problem = self.problem() if heir is None else self.restricted_to({heir})
@@ -121,7 +122,7 @@ class Moves:
             self._placing.move(answer, base)
 
     def restricted_to(self, others: Collection[PeerId]) -> Problem:
-        """With the hosts and these PNodes only."""
+        """The placement problem with only the current hosts and ``others`` as candidates."""
         problem, hosts = self.problem(), self._session.hosts()
         return replace(problem, candidates=tuple(c for c in problem.candidates if c.peer in hosts or c.peer in others))
 

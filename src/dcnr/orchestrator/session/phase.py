@@ -10,15 +10,15 @@ from dcnr.ids import SessionId
 
 class Phase(StrEnum):
     STARTING = "starting"
-    """Nothing of it is computed yet."""
+    """The session has not computed anything yet."""
     ACQUIRING = "acquiring"
     """The entry is being written that makes this orchestrator its owner, or that resumes it. Nothing may be placed before."""
     ADOPTING = "adopting"
-    """Its hosts continue, and are asked to obey their new owner."""
+    """The session's hosts keep their state, and are asked to accept their new owner."""
     RECOVERING = "recovering"
-    """It gets a new placement, or its hosts get their tickets."""
+    """The session is being placed again, or its hosts are receiving their tickets."""
     WAITING = "waiting"
-    """No placement is possible. It tries again when a PNode comes or memory is freed."""
+    """No placement is possible. The session retries when a PNode joins or memory is freed."""
     RUNNING = "running"
     FINISHING = "finishing"
     SUSPENDING = "suspending"
@@ -31,17 +31,17 @@ class Phase(StrEnum):
     FAILED = "failed"
     DELETED = "deleted"
     FOLLOWED = "followed"
-    """Another orchestrator owns it."""
+    """Another orchestrator owns the session."""
 
     @property
     def reported(self) -> str:
-        """As clients see it."""
+        """The name of the phase as clients see it."""
         return _REPORTED.get(self, self.value)
 
 
 ONGOING = frozenset({Phase.STARTING, Phase.ACQUIRING, Phase.ADOPTING, Phase.RECOVERING, Phase.WAITING, Phase.RUNNING})
 ENDING = frozenset({Phase.FINISHING, Phase.SUSPENDING, Phase.STOPPING, Phase.FAILING, Phase.DELETING})
-"""The entry that ends or deletes the session is being written. No entry that restarts the session may follow it."""
+"""Phases in which the entry that ends or deletes the session is being written. No entry that restarts the session may follow it."""
 ENDED = frozenset({Phase.FINISHED, Phase.SUSPENDED, Phase.STOPPED, Phase.FAILED, Phase.DELETED})
 _REPORTED = {
     Phase.ACQUIRING: "starting",
@@ -50,10 +50,10 @@ _REPORTED = {
 }
 
 OnPhase = Callable[[SessionId, Phase, Phase], None]
-"""Gets every change: the old and the new phase."""
+"""Callback for every phase transition of a session, with the old and the new phase."""
 
 Change = tuple[Collection[Phase], Collection[Phase], str]
-"""From one of these phases to one of those, because of an event or, in backticks, an entry of the log."""
+"""Allowed phase transitions: source phases, target phases, and the event or (in backticks) log entry that causes them."""
 
 CHANGES: tuple[Change, ...] = (
     ({Phase.STARTING}, {Phase.ACQUIRING}, "a client has created it"),
@@ -79,7 +79,7 @@ CHANGES: tuple[Change, ...] = (
     ({*Phase} - {Phase.DELETED}, {Phase.FOLLOWED}, "another orchestrator owns it"),
     ({Phase.STARTING, Phase.ACQUIRING, Phase.FOLLOWED, *ENDED}, ENDED, "the log already has such an entry when it is read"),
 )  # fmt: skip
-"""Every change that is allowed. The simulator checks all that happen."""
+"""All allowed phase transitions. The simulator checks every transition against them."""
 
 
 def allowed(old: Phase, new: Phase) -> bool:

@@ -1,4 +1,4 @@
-"""Gives every VNode of a session a place: finds a placement, writes it to the log, and hands out tickets."""
+"""Places a session on PNodes: finds a placement, appends it to the log, and sends tickets to its hosts. Every rollback goes through here."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ class Placing:
         self.improve_at = session.effects.now
         """The earliest time at which a better placement is looked for."""
         self._refused: dict[PeerId, tuple[int, str]] = {}
-        """PNodes that refused tickets: their free memory, and any other reason."""
+        """Per PNode that has refused a ticket, its free bytes at that time and its reason, if that was not memory."""
         self._updating: set[PeerId] = set()
-        """PNodes that refused to update this model, because they do that for the session of another orchestrator."""
+        """PNodes that refused to be an updater, because they are one for a session of another orchestrator."""
         self._waited_after = Instance(0)
         """The newest placement after which followers were told that the session waits."""
         self._backoff_s = 0.0
-        """The shortest pause after a refusal, if earlier retries have not let the session run."""
+        """Minimum backoff after a refused ticket. It doubles while retries do not get the session running."""
 
     def begin_again(self) -> None:
-        """The session had ended, and an entry that resumes it is in the log."""
+        """Forget refusals and failures, because the session is resumed after it had ended."""
         self.next_kind = Kind.PLACE
         self._refused, self.new_failures = {}, []
 
@@ -54,13 +54,13 @@ class Placing:
         return (*self._session.state.failures, *self.new_failures)
 
     def lost(self, peer: PeerId) -> None:
-        """A PNode that comes back may have more memory."""
+        """Forget the refusal of a lost PNode, which may come back with more memory."""
         self._refused.pop(peer, None)
 
     # --- the placement --------------------------------------------------------------------------------------
 
     def roll_back(self) -> None:
-        """Return to the newest complete state and compute everything after it again."""
+        """Roll the session back: place it again at its newest complete snapshot, from which the later steps are recomputed."""
         session = self._session
         if self.next_kind is Kind.MOVE:
             self.next_kind = Kind.ROLLBACK
@@ -94,7 +94,7 @@ class Placing:
             await self._log(answer)
 
     async def _read(self) -> None:
-        """Read what placements depend on."""
+        """Read the stored inputs of a placement: the dataset's location, the checkpoints and the loss history."""
         session = self._session
         await self._planner.locate(session.record.dataset)
         await session.commits.load()
@@ -131,11 +131,11 @@ class Placing:
             # Another orchestrator has used the memory meanwhile, or a PNode was lost.
 
     def _without(self, hopeless: list[Problem]) -> Problem:
-        """The problem to solve next: with more PNodes if there is no placement on the better ones."""
+        """The next placement problem to try: it admits less suitable PNodes if the better ones have proved ``hopeless``."""
         found = self.problem()
         if found in hopeless:
             found = self.problem(last_resort=True)
-        # Those that cannot reach each other may do so later, and then the session continues.
+        # PNodes that cannot reach each other may do so later, and then the session continues.
         return found if found not in hopeless else self.problem(last_resort=True, together=True)
 
     def _wait(self, reason: str) -> None:
@@ -226,7 +226,7 @@ class Placing:
     # --- the log --------------------------------------------------------------------------------------------
 
     def move(self, answer: Placement, base: Base) -> None:
-        """Place everything again from ``base``, without withdrawing a step."""
+        """Switch the session to the placement ``answer`` at the snapshot ``base``, without recomputing a step."""
         session = self._session
         session.interrupt()
         session.become(Phase.RECOVERING)
@@ -273,7 +273,7 @@ class Placing:
             self._ticket()
 
     async def _write(self, body: Body, before: Mapping[VNodeId, Spot], answer: Placement) -> None:
-        """Append the entry. It is written even if another placement is wanted meanwhile."""
+        """Append a placement's log entry and emit its events. This completes even if the placement is superseded meanwhile."""
         session = self._session
         index = await session.log.written(self.next_kind, body)
         self.new_failures = []
@@ -287,7 +287,7 @@ class Placing:
     # --- tickets --------------------------------------------------------------------------------------------
 
     def _ticket(self) -> None:
-        """End the previous placement. Results of its instances are ignored from here on."""
+        """Send the tickets of the logged placement. Results of the previous placement are ignored from here on."""
         session = self._session
         first = not session.done_step() and session.state.instance <= 2
         session.become(Phase.STARTING if first else Phase.RECOVERING)
@@ -402,7 +402,7 @@ class Placing:
 def _events(
     index: LogIndex, before: Mapping[VNodeId, Spot], state: SessionState, answer: Placement
 ) -> tuple[*tuple[events.VNodeMoved | events.ExactnessLost, ...], events.Placed]:
-    """Events for log entry ``index``: what moved, and where everything is now."""
+    """The events that announce the placement at log ``index``: moved VNodes, a change of numeric class, and finally ``Placed``."""
     found: list[events.VNodeMoved | events.ExactnessLost] = [
         events.VNodeMoved(vnode=v, source=before[v].peer, target=spot.peer, index=index, why=answer.why[v])
         for v, spot in state.placement.items()

@@ -1,7 +1,7 @@
-"""Acquires a session. If it runs, its hosts continue, and their reports tell the new owner where it stands.
+"""The handshake by which a new owner takes over the hosts of a running session.
 
-A change of the owner loses no results: hosts keep every report that a new owner may need, send them again, and then send
-what the reports do not contain.
+A change of owner loses no results: hosts keep every report that a new owner may need, resend them, and then send what the reports do not
+contain.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from dcnr.protocol import messages as m
 
 @dataclass(slots=True, kw_only=True)
 class Adoption:
-    """The hosts that were asked, and their answers. ``until``: hosts without an answer by then count as lost."""
+    """The answers of a session's hosts to a takeover. Hosts that are still ``waiting`` at ``until`` count as lost."""
 
     waiting: set[PeerId]
     until: Instant
     answers: dict[PeerId, m.Adopted] = field(default_factory=dict)
     reports: list[tuple[PeerId, m.Message]] = field(default_factory=list)
-    """Reports in the order of arrival, each at least once."""
+    """The hosts' resent reports in the order of arrival, each at least once."""
 
     def snapshot_at(self, stateful: Collection[PeerId]) -> int:
         """The step of the snapshot that all hosts with parameters plan or have stored; 0 = there is none."""
@@ -35,10 +35,10 @@ class Adoption:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostProgress:
-    """The common state of the hosts."""
+    """The training progress that all hosts of a session have reached, as a new owner reconstructs it."""
 
     done_step: int
-    """Reports of all later steps have been repeated."""
+    """The newest step that counts as done. The hosts have resent the reports of all later ones."""
     last_opened: tuple[int, int] | None
     """The last open (step, microbatch); all before it were opened too."""
     losses: Mapping[int, float]
@@ -64,8 +64,8 @@ class Takeover:
         self._then: Callable[[bool], None] = lambda accepted: None
 
     async def accepted(self, flows: Flows) -> bool:
-        """Whether all hosts have accepted; false as soon as one is gone or has not answered in time. ``flows``: where to repeat the
-        question. Of two updaters, one is enough."""
+        """Send ``Adopt``, with retries in ``flows``, and return whether all hosts have accepted; of two updaters, one is enough. The result
+        is false as soon as a host is gone or has not answered in time."""
 
         def ask(then: Callable[[bool], None]) -> None:
             self._then = then
@@ -75,7 +75,7 @@ class Takeover:
         return await Asked[bool](ask)
 
     async def _ask(self) -> None:
-        """Repeat the question to hosts without an answer."""
+        """Resend ``Adopt`` to the hosts that have not answered, until the deadline."""
         while waiting := sorted(self.adoption.waiting):
             if self._effects.now >= self.adoption.until:
                 self._effects.emit("not_adopted", self._id, {"peers": waiting})
@@ -91,7 +91,7 @@ class Takeover:
         then(accepted)
 
     def goes_on_without(self, peer: PeerId) -> bool:
-        """A PNode is lost. Returns whether it is one of two updaters, so that the other one is asked alone."""
+        """Handle a lost PNode. Returns whether it is one of two updaters, so that the takeover goes on with the other one."""
         if not self._one_is_enough or peer not in self._hosts:
             return False
         self.adoption.waiting.discard(peer)
@@ -116,7 +116,7 @@ class Takeover:
             self._effects.send(peer, message)
 
     def _notice_loss(self) -> None:
-        """If a host is lost and all others are back, the session cannot be taken over without a rollback."""
+        """Fail the takeover early if a host is lost and all others are back, because a rollback is then certain."""
         nodes = [self._effects.nodes.get(peer) for peer in self._hosts]
         here = all(node is not None and (node.usable or node.gone) for node in nodes)
         lost = [peer for peer, incarnation in self._hosts.items() if self._effects.nodes.is_lost(peer, incarnation)]
@@ -140,7 +140,7 @@ class Takeover:
             self._end(True)
 
     def report(self, peer: PeerId, message: m.Message) -> None:
-        """Read data again that could not be read from the previous owner, when a host has accepted."""
+        """Keep a host's report for replay. Read failures from before the host accepted are dropped: it retries with the new owner."""
         unread = isinstance(message, m.TaskFailed) and message.cause in ("data", "state")
         if not (unread and peer in self.adoption.waiting):
             self.adoption.reports.append((peer, message))

@@ -1,4 +1,4 @@
-"""Why a session waits, in words for its users."""
+"""Explains to users why a session waits for a placement."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def why_it_waits(
     refused: Mapping[PeerId, tuple[int, str]],
     excluded: Collection[PeerId],
 ) -> str:
-    """Why a session waits: ``planned``, what the placement lacks, then which PNodes it cannot use, who uses their memory, and which of
-    them refused. ``excluded``: PNodes without which it continues because of their results."""
+    """The reason why a session waits: what the placement lacks (``planned``), which PNodes it cannot use, who holds their memory, and which
+    have refused it. ``excluded``: PNodes that the session has excluded because of their results."""
     limits, apart = effects.limits, effects.nodes.weaker_of_parted(excluded, cut_off=False)
     here = {peer: node for peer, node in effects.nodes.items() if node.usable}
     unused = []

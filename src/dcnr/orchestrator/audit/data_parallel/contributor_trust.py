@@ -1,5 +1,6 @@
-"""What a session remembers of its contributors in a community: their credit, and for those that no operator certifies, which of their steps
-were not audited. If one of them is found to be wrong, the session returns to a checkpoint from before these steps.
+"""Tracks the credit of a session's contributors, and the steps in which sums of untrusted ones were applied without an audit.
+
+If such a contributor later fails an audit, the session rolls back to a checkpoint from before these steps.
 """
 
 from __future__ import annotations
@@ -23,40 +24,40 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 
 @dataclass(slots=True, kw_only=True)
 class _Unaudited:
-    """Steps in which a sum of a PNode has counted."""
+    """The steps in which unaudited sums of one untrusted PNode were applied."""
 
     first: int
-    """The first one without an audit by a trusted PNode: two strangers may confirm each other's lies."""
+    """The first step without an audit by a trusted PNode: two untrusted ones may confirm each other's lies."""
     since: int
-    """The first one after its newest audit; 0 = there is none."""
+    """The first step after the PNode's newest audit; 0 = there is none."""
 
 
 class ContributorTrust:
-    """See the module's docstring. Without a community there are none, and nothing happens here."""
+    """Decides which contributors are audited and which are excluded, across steps. Without a community, all are trusted."""
 
     def __init__(self, session: Session, auditors: Auditors, corrections: Corrections) -> None:
         self._session, self.auditors, self._corrections = session, auditors, corrections
         self._flops = (
             TRAINING_FLOPS * session.recipe.rows * sum(info.flops_per_row for info in session.network.vnodes.values())
         )
-        """Of a microbatch."""
+        """Training FLOPs of one microbatch."""
         self._unaudited: dict[PeerId, _Unaudited] = {}
         self._inherited: set[PeerId] | None = None
-        """Those that may have taken part in steps of a previous owner; ``None`` = this one has not begun a step."""
+        """PNodes that may have contributed to steps of a previous owner; ``None`` = this owner has not begun a step."""
         self._all_until = 0
         """Up to this step, every sum is audited."""
         self._credit: dict[PeerId, SettledWork] = {}
-        """What is not settled yet."""
+        """Per contributor, the credit that is not in the ledger yet."""
         self._settled_at = session.effects.now
         self._doubts: dict[PeerId, list[Instant]] = {}
 
     def is_untrusted(self, peer: PeerId) -> bool:
-        """Whether a PNode is one: its sums may be wrong on purpose."""
+        """Whether no operator certifies a PNode, so that its sums may be wrong on purpose."""
         effects = self._session.effects
         return effects.community is not None and not (peer in effects.nodes and trusts(effects, effects.nodes[peer]))
 
     def newcomers(self, peers: Iterable[PeerId]) -> Quota:
-        """Those that have not passed enough audits, if the charter limits their share of a session."""
+        """The quota for contributors that have not passed enough audits, if the charter limits their share of a session."""
         community, count = self._session.effects.community, self._session.recipe.microbatches
         percent = None if community is None else community.charter.limits.get("unvetted")
         if percent is None:
@@ -64,7 +65,7 @@ class ContributorTrust:
         return Quota(peers={peer for peer in peers if not self.auditors.is_proven(peer)}, most=count * percent // 100)
 
     def drawn(self, peers: Iterable[PeerId], step: int) -> set[PeerId]:
-        """Whose sums are audited. One number decides for all, so that few steps wait for audits."""
+        """The contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits."""
         share = int(self._session.effects.draw_key(), 16) / 2**128
         participants = step <= self._all_until or step == self._session.recipe.steps
         return {peer for peer in peers if participants or share < self.auditors.rate(peer)}
@@ -72,19 +73,20 @@ class ContributorTrust:
     # --- what has counted -----------------------------------------------------------------------------------
 
     def begin_step(self, step: int) -> None:
-        """The newest steps of a previous owner are not in the ledger, but PNodes that are not proven were audited in them."""
+        """At this owner's first step, note who may have unaudited sums from a previous owner. Its newest steps are not in the ledger, but
+        PNodes that are not proven were audited in them."""
         session = self._session
         if self._inherited is None and session.effects.community is not None:
             proven = filter(self.auditors.is_proven, session.effects.nodes)
             self._inherited = self.auditors.took_part(session.id).union(proven) if step > 1 else set()
 
     def leave(self) -> None:
-        """Another orchestrator may own the session until this one does again."""
+        """Settle the credit, and forget who took part: another orchestrator may own the session until this one does again."""
         self.settle()
         self._inherited = None
 
     def counted(self, step: int, microbatches: Mapping[PeerId, int], passed: Mapping[PeerId, Sequence[PeerId]]) -> None:
-        """A step is done. ``passed``: the auditors of those whose sums were all audited."""
+        """Credit the contributors of a finished step. ``passed``: the auditors of those whose sums were all audited."""
         effects = self._session.effects
         for peer, count in microbatches.items():
             effects.nodes.count(peer, count * self._flops)
@@ -105,7 +107,7 @@ class ContributorTrust:
             self.settle()
 
     def settle(self) -> None:
-        """Write down the credit."""
+        """Append the unsettled credit to the ledger."""
         works, self._credit, self._settled_at = self._credit, {}, self._session.effects.now
         if works:
             self.auditors.settle(works.values())
@@ -118,14 +120,14 @@ class ContributorTrust:
         )
 
     def _first(self, peer: PeerId) -> int:
-        """The first step in which it may have lied unnoticed; 0 = there is none."""
+        """The first step in which a PNode may have lied unnoticed; 0 = there is none."""
         if peer in self._unaudited:
             return self._unaudited[peer].first
         return int(peer in (self._inherited or ()))  # A previous owner knew more.
 
     def keeps(self, step: int, contributors: Collection[PeerId]) -> bool:
-        """Whether the commit of a step is the newest one from before what somebody here has computed since its newest audit. If
-        that is the initial state, the first commit is kept: a session returns to its beginning only as long as it has that one."""
+        """Whether a step's checkpoint is the newest one before the unaudited sums of one of ``contributors``. If that is the initial state,
+        the first checkpoint is kept: a session rolls back to its beginning only as long as it has that one."""
         kept = self._corrections.kept(step)
         later = [each for each in kept if each > step]
         after = 0 if kept[:2] == [0, step] else step
@@ -135,7 +137,7 @@ class ContributorTrust:
     # --- what follows ---------------------------------------------------------------------------------------
 
     def failed(self, peer: PeerId, step: int, auditors: Sequence[PeerId], evidence: Sha256) -> None:
-        """Two auditors agree that a sum is wrong."""
+        """Record and exclude a contributor whose sum two auditors have found to be wrong."""
         names = " and ".join(auditor[:12] for auditor in auditors)
         reason = f"PNode {peer[:12]} computed a wrong sum of gradients, as PNodes {names} have found"
         wrong = replace(self._wrong([peer], step, reason), peer=peer, evidence=evidence)
@@ -144,7 +146,7 @@ class ContributorTrust:
         self._exclude(peer, wrong)
 
     def contradicted(self, peer: PeerId, step: int, by: PeerId) -> None:
-        """Only one auditor has got another result. Nobody is accused."""
+        """Exclude a contributor that only one trusted auditor has contradicted. Nobody is accused."""
         reason = (
             f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
         )
@@ -152,7 +154,7 @@ class ContributorTrust:
         self._exclude(peer, self._wrong([peer], step, reason))
 
     def doubt(self, peer: PeerId) -> None:
-        """It has held up a step. The session goes on without a stranger that does so again within an hour."""
+        """Count a delay against an untrusted contributor. The session excludes one that causes another within an hour."""
         effects = self._session.effects
         if self.is_untrusted(peer):
             recent = [at for at in self._doubts.get(peer, ()) if effects.now - at < effects.limits.quarantine_first_s]
@@ -162,8 +164,8 @@ class ContributorTrust:
                 self._exclude(peer, None)
 
     def not_finite(self, step: int) -> bool:
-        """A step is not finite. If sums without an audit may be the reason, the steps since them are computed again, and all sums are audited.
-        ``False`` = there are no such sums."""
+        """Handle a non-finite step that unaudited sums may have caused: recompute the steps since them, and audit every sum. Returns
+        ``False`` if there are no such sums."""
         peers = [peer for peer, found in self._unaudited.items() if found.since]
         if not peers or step <= self._all_until:
             return False
@@ -174,7 +176,7 @@ class ContributorTrust:
         return True
 
     def _wrong(self, peers: Sequence[PeerId], step: int, reason: str) -> Wrong:
-        """If no commit is left from before their first steps without an audit, the session returns to one before their newest ones."""
+        """The rollback for wrong sums of ``peers``: to before their first unaudited steps or, if no such checkpoint is left, their newest."""
         session = self._session
         since = min((self._unaudited[peer].since or step for peer in peers if peer in self._unaudited), default=step)
         commits = [commit.step for commit in session.state.commits]
@@ -196,7 +198,7 @@ class ContributorTrust:
             self._corrections.use_again_later()
 
     def begin(self) -> None:
-        """A placement is in the log: steps after its base do not count any more."""
+        """Forget the unaudited steps after the base of a new placement, which are recomputed."""
         base = self._session.state.base.step
         self.settle()
         self._unaudited = {peer: found for peer, found in self._unaudited.items() if found.first <= base}

@@ -1,4 +1,4 @@
-"""The evidence of a wrong sum. An updater uploads the weights, and a trusted auditor the rows."""
+"""Builds the evidence of a wrong gradient sum. An updater uploads the weights, and a trusted auditor the examples."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dcnr.trust.sums import SumReceipt, WrongSum
 
 
 def evidence_of(session: Session, claimed: m.Signed, auditors: Sequence[m.Signed]) -> WrongSum:
-    """With only what was signed."""
+    """The evidence of a wrong gradient sum from the signed receipts alone, without weights and examples."""
     offered = (node.capabilities for node in session.effects.nodes.values())
     numeric_class = SumReceipt.from_bytes(claimed.body).numeric_class
     facts = next((each.class_facts for each in offered if each.contributing_class == numeric_class), ())
@@ -38,7 +38,8 @@ async def with_objects(
     trusted: SumReceipt,
     published: tuple[PeerId, m.Weights],
 ) -> tuple[WrongSum, int]:
-    """The evidence when they are in the store, and their bytes; without them if that fails. ``trusted``: of the auditor that has the rows."""
+    """Have the weights and examples of a wrong sum uploaded to the store. Returns the evidence with them and their size, or without them if
+    that fails. ``trusted`` is the receipt of the auditor that has the examples."""
     effects, (updater, weights), id = session.effects, published, shared(session.id)
     slices = tuple(each.sha256 for each in weights.slices)
     evidence = replace(evidence, weights=slices, behind=trusted.step - 1 - weights.step)

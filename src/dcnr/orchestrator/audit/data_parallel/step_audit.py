@@ -1,7 +1,7 @@
-"""The audits of one step of a session with contributors.
+"""Audits of the gradient sums that untrusted contributors sign in one data-parallel step.
 
-When all sums are signed, it is drawn whose are computed again. That happens while they travel, with the weights that everybody still has,
-and the updaters wait for the result. So a sum that is found to be wrong never counts.
+When all sums are signed, a random draw decides whose are recomputed. That overlaps with the reduction, uses the weights that everybody
+still has, and the updaters wait for the result. So a sum that fails its audit is never applied.
 """
 
 from __future__ import annotations
@@ -29,33 +29,33 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
 AUDITORS_MOST = 4
 """After so many auditors that all disagree, an audit ends without a result."""
 SLOWER = 2.0
-"""A stranger that audits may need so many times as long as the audited PNode, or as the fastest trusted one."""
+"""An untrusted auditor may be this many times slower than the audited PNode, or than the fastest trusted one."""
 SLOWEST = 20.0
-"""But never more than so many times as long as that one."""
+"""An untrusted auditor may never be more than this many times slower than the fastest trusted PNode."""
 
 
 class AuditedStep(Protocol):
-    """The step whose sums are audited."""
+    """The interface of a data-parallel step to its audits."""
 
     @property
     def version(self) -> str:
-        """Of its weights."""
+        """Version hash of the weights with which the step is computed."""
 
     def rates(self) -> dict[PeerId, float]:
-        """Microbatches per second of the contributors that have these weights."""
+        """Microbatches per second of each contributor that has the step's weights."""
 
     def weights(self) -> tuple[PeerId, m.Weights] | None:
-        """An updater and the complete weights that it has published. ``None`` = it was asked for them."""
+        """An updater and the full weights that it has published. ``None`` = they have been requested."""
 
     def refuse(self, peer: PeerId, reason: str, *, doubt: bool = True) -> None:
-        """None of the sums of a contributor counts, and it is left out. ``doubt``: it is at fault."""
+        """Discard all sums of a contributor, and drop it from the step. ``doubt``: the contributor is at fault."""
 
     def leave_out(self, peer: PeerId, reason: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignedSum:
-    """A sum with its receipt."""
+    """The receipt of a gradient sum, parsed and as signed."""
 
     receipt: SumReceipt
     signed: m.Signed
@@ -67,13 +67,13 @@ class _Audit:
     found: list[SignedSum] = field(default_factory=list)
     asked: list[PeerId] = field(default_factory=list)
     void: bool = False
-    """The sum has not arrived. It is audited all the same: otherwise a liar could leave whenever it is."""
+    """Whether the sum was lost. It is audited all the same: otherwise a liar could leave whenever it is drawn."""
     wrong: WrongSum | None = None
-    """The result, while its objects are being stored."""
+    """The evidence of a failed audit, while its objects are being uploaded."""
 
 
 class StepAudit:
-    """See the module's docstring. Every change is followed by :meth:`advance`."""
+    """Draws and runs the audits of one data-parallel step. Call :meth:`advance` after every change."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class StepAudit:
         self._undrawn: dict[Ranges, SignedSum] = {}
         self._audits: dict[Ranges, _Audit] = {}
         self.passed: dict[Ranges, Sequence[PeerId]] = {}
-        """Sums that have passed, with their auditors."""
+        """The microbatches of each sum that has passed its audit, with its auditors."""
         self._flows = Flows(beside=session.effects.flows)
         self._waiting: list[Callable[[None], None]] = []
         self._rates: dict[PeerId, float] = {}
@@ -103,7 +103,7 @@ class StepAudit:
         return bool(self._audits or self._undrawn)
 
     def end(self) -> None:
-        """A conviction counts without the objects of its evidence, too. It follows when the session has done what has ended the step."""
+        """Stop all audits. A failed audit still convicts, without the objects of its evidence, after the step's end has been handled."""
         self._flows.stop()
         for wrong in (audit.wrong for audit in self._audits.values() if audit.wrong is not None):
             self._session.effects.after(0.0, partial(self._convict, wrong, 0))
@@ -111,7 +111,7 @@ class StepAudit:
     # --- sums -----------------------------------------------------------------------------------------------
 
     def read(self, written: WrittenSum) -> SignedSum:
-        """Raises :class:`ProtocolError` unless its contributor has signed what it was told to compute."""
+        """Verify the receipt of a sum. Raises :class:`ProtocolError` unless its contributor has signed what it was told to compute."""
         session, assignment = self._session, self._assignment
         if len(written.receipt) != 1:
             raise ProtocolError("it has not signed its sum")
@@ -130,17 +130,17 @@ class StepAudit:
         return SignedSum(receipt=receipt, signed=written.receipt[0])
 
     def take(self, found: SignedSum) -> None:
-        """A sum of a stranger counts, unless it is found to be wrong."""
+        """Enter an untrusted contributor's sum into the next audit draw."""
         self._undrawn[found.receipt.microbatches] = found
 
     def computed(self, found: SignedSum) -> None:
-        """An auditor has computed a sum."""
+        """Record the sum that an auditor has recomputed."""
         audit = self._audits.get(found.receipt.microbatches)
         if audit is not None and audit.asked[-1:] == [found.receipt.peer]:
             audit.found.append(found)
 
     def void(self, microbatches: Ranges) -> None:
-        """A sum does not count. Its microbatches are computed again when its audit is over."""
+        """Discard a sum. Its microbatches are recomputed when its audit, if it has one, is over."""
         self._undrawn.pop(microbatches, None)
         self.passed.pop(microbatches, None)
         if microbatches in self._audits:
@@ -149,7 +149,7 @@ class StepAudit:
             self._assignment.void(microbatches)
 
     def advance(self) -> None:
-        """Draw when all sums are signed, and let the audits see what has changed."""
+        """Wake the running audits, and draw new ones once all sums are signed."""
         if not self.busy:
             return
         self._rates = self._step.rates()
@@ -207,7 +207,7 @@ class StepAudit:
             self._emit(claimed, UNAUDITED, auditors, "no trusted PNode could compute it, so it does not count")
 
     def _convict(self, wrong: WrongSum, size_bytes: int) -> None:
-        """``size_bytes``: of the objects of the evidence."""
+        """Archive the evidence of a wrong sum, whose objects have ``size_bytes``, and exclude its contributor."""
         claimed, auditors = wrong.account, [other.peer for other in wrong.others]
         evidence = self._trust.auditors.archive.keep_sum(wrong, shared(self._session.id), size_bytes)
         self._emit(claimed, FAILED, auditors, evidence=evidence)
@@ -221,7 +221,7 @@ class StepAudit:
         self._session.effects.emit("audited", self._session.id, data | more)
 
     def _verdict(self, audit: _Audit) -> str:
-        """See :func:`~dcnr.trust.verdict.decided`. A trusted auditor that finds no difference is enough."""
+        """The result of an audit so far; '' = undecided. One trusted auditor that finds no difference is enough to pass."""
         claimed = audit.claimed.receipt.result
 
         def is_trusted(each: SignedSum) -> bool:
@@ -235,12 +235,12 @@ class StepAudit:
             lambda one, other: one.receipt.result == other.receipt.result,
             is_trusted,
         )
-        # Strangers, however many, do not outvote a trusted PNode.
+        # Untrusted PNodes, however many, do not outvote a trusted one.
         return "" if result == PASSED and any(map(is_trusted, audit.found)) else result
 
     async def _find(self, audit: _Audit) -> PeerId | None:
-        """Wait for a contributor that has nothing else to do. A stranger is chosen by chance, because two may belong to the same person.
-        After a difference, a trusted one comes first, and one that is behind gets some time for the weights."""
+        """Wait for an idle contributor to be the next auditor. It is chosen at random, because two untrusted PNodes may belong to the same
+        person. After a difference, a trusted one comes first, and one that is behind gets some time for the weights."""
         peer, trust, effects = audit.claimed.receipt.peer, self._trust, self._session.effects
         until = Instant(effects.awake + effects.limits.summing_patience_s)
         while len(audit.found) < AUDITORS_MOST:
@@ -264,13 +264,13 @@ class StepAudit:
         return None
 
     def _least_rate(self, audited: PeerId) -> float:
-        """Strangers can lie about their speed, so nobody has to be faster than a trusted PNode."""
+        """The minimum speed of an untrusted auditor. PNodes can lie about their speed, so none has to be faster than a trusted one."""
         trusted = (rate for peer, rate in self._rates.items() if not self._trust.is_untrusted(peer))
         best = max(trusted, default=math.inf)
         return max(min(best, self._rates.get(audited, math.inf)) / SLOWER, best / SLOWEST)
 
     async def _compute(self, audit: _Audit, auditor: PeerId) -> None:
-        """Until the auditor has signed its sum, or is lost or too slow."""
+        """Let an auditor recompute a sum, and wait until it has signed it, or is lost or too slow."""
         effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
         rate = self._rates[auditor]
         if self._trust.is_untrusted(auditor) and math.isfinite(least := self._least_rate(claimed.peer)):
