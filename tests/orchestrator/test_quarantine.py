@@ -10,7 +10,6 @@ import pytest
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.pipeline.audit import Wrong
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.steps.commits import RestorePoint
@@ -138,7 +137,7 @@ def test_a_session_waits_for_a_pnode_whose_results_it_does_not_trust(*, apart: b
     else:
         owner.audits.wrong.add(one)
     base = RestorePoint(step=0, states={})
-    Corrections(owner).wrong(
+    owner.corrections.wrong(
         Wrong(instance=owner.state.instance, step=1, base=base, reason="they contradict each other")
     )
     stage.run_until("orchestrator tells: waiting")

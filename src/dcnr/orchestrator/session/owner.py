@@ -70,7 +70,7 @@ class Owner(Session):
         self.failures = failures = Failures(self, placing)
         self._reports = reports = Reports(self, failures)
         self.control = Control(self, placing)
-        corrections = Corrections(self, placing, reports)
+        self.corrections = corrections = Corrections(self, placing, reports)
         microbatches = OpenMicrobatches(effects, id, self.batches)
         context = Context(
             effects=effects,

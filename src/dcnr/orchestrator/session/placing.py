@@ -316,9 +316,9 @@ class Placing:
     def reserve(self) -> None:
         """Reserve the memory that the logged placement needs on its PNodes."""
         session = self._session
-        session.effects.nodes.reserve(session.id, self._logged_needs(), updates=session.strategy.exclusive)
+        session.effects.nodes.reserve(session.id, self.needs(), updates=session.strategy.exclusive)
 
-    def _logged_needs(self) -> dict[PeerId, int]:
+    def needs(self) -> dict[PeerId, int]:
         state = self._session.state
         return self._needs(state, state.spots(), {host: spot.peer for host, spot in state.standbys.items()})
 
@@ -342,7 +342,7 @@ class Placing:
             {"peer": peer, "reason": answer.reason, "missing_bytes": answer.missing_bytes},
         )
         # After another refusal, nothing may be reserved there any more.
-        needed = self._logged_needs().get(peer, 0)
+        needed = self.needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
         if session.strategy.exclusive and not answer.missing_bytes:
             self._updating.add(peer)
