@@ -1,9 +1,11 @@
-"""ARCHITECTURE.md has the table of a session's phases as the code has it."""
+"""The design page of the owner has the table of a session's phases as the code has it."""
 
 from collections.abc import Collection
 
 from dcnr.orchestrator.session.phase import CHANGES, ENDED, ONGOING, Phase
 from tests.sources import ROOT
+
+PAGE = ROOT / "docs" / "design" / "session-owner.md"
 
 
 def names(phases: Collection[Phase]) -> str:
@@ -23,5 +25,5 @@ def table() -> str:
     return "| from | to | because |\n|---|---|---|\n" + "".join(rows)
 
 
-def test_architecture_shows_the_phases() -> None:
-    assert table() in (ROOT / "ARCHITECTURE.md").read_text(), f"expected this table in ARCHITECTURE.md:\n{table()}"
+def test_the_manual_shows_the_phases() -> None:
+    assert table() in PAGE.read_text(), f"expected this table in {PAGE.name}:\n{table()}"

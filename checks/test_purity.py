@@ -6,7 +6,10 @@ import-linter holds the layers between our own modules but does not see what com
 import json
 import subprocess
 import sys
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
+
+import grimp
 
 import dcnr
 from checks.files import at, code, module_name, package_files, report
@@ -132,3 +135,14 @@ def test_making_a_graph_loads_no_transport_and_no_torch() -> None:
 def test_every_public_name_but_the_oracle_can_be_loaded_without_torch() -> None:
     names = [name for name in dcnr.__all__ if name != "oracle"]
     report_loads(loads(("torch",), [f"import dcnr; dcnr.{name}" for name in names]))
+
+
+def test_no_modules_import_each_other_in_a_cycle() -> None:
+    """Imports inside functions and under ``TYPE_CHECKING`` count too."""
+    graph = grimp.build_graph("dcnr", cache_dir=None)
+    try:
+        TopologicalSorter(
+            {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+        ).prepare()
+    except CycleError as error:
+        report([f"found the import cycle {' <- '.join(error.args[1])}, expected none"])
