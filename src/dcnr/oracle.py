@@ -238,7 +238,7 @@ class Trainer:
         return {name: value for name, value in values if math.isfinite(value)}
 
     def _valid(self, batch: Sequence[Mapping[str, Tensor]]) -> tuple[int, ...]:
-        """For each cost, the number of valid targets in the complete step."""
+        """Returns the number of targets of each cost that count in the loss, over the complete step."""
         found = []
         for cost in self.network.definition.costs:
             info = self.network.vnodes[cost.node_id]

@@ -133,7 +133,7 @@ class Prepared(Protocol):
 
     @property
     def in_place(self) -> Prepared | None:
-        """The same dataset without the rows, which the data service reads from where they are."""
+        """A variant of this dataset whose rows the data service reads from their remote files; ``None`` if there is none."""
         ...
 
     @property

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainOptions(RecipeOptions):
-    """``model``: a graph, a model file, a registered model, or a release, whose weights are then the initial ones.
+    """The arguments of ``train``:
+
+    ``model``: a graph, a model file, a registered model, or a release, whose weights are then the initial ones.
     ``data``: files, a dict of arrays, or the name or handle of a dataset.
     ``columns`` maps inputs, and targets of costs, to columns of the dataset, as in ``{"x": "input_ids"}``. Several columns of new data can
     be one input, see :meth:`add_data`, which also describes ``classes``, ``skip_unreadable`` and ``on_progress``.

@@ -255,7 +255,7 @@ class SessionState:
     validation: Mapping[str, Any] = field(default_factory=dict)
     """Data of the newest :class:`~dcnr.session.events.Evaluated`; empty = nothing was evaluated."""
     authority: tuple[Signed, ...] = ()
-    """In a community: the signed header of the newest ``Acquire``, which proves the epoch to PNodes."""
+    """The signed header of the newest ``Acquire``, which proves the epoch to PNodes; empty outside a community."""
     standbys: Mapping[PeerId, Spot] = field(default_factory=dict)
     """Per host, the PNode that can take its place without a rollback: its twin or the second updater. Stored as ``twins``."""
     data_parallel: bool = False
