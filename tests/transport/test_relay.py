@@ -240,7 +240,7 @@ async def test_connections_to_a_peer_that_does_not_accept_them_are_refused() -> 
     ):
         assert relay._relay is not None
         # The relay may not wait at its own queue yet, and would then read this one.
-        news = relay._relay._attached[b.id].news = Unread()
+        news = relay._relay._attached[b.id].new_connections = Unread()
         attempts = (a.hub.tunnels.target(address) for _ in range(3))
         for error in await asyncio.gather(*attempts, return_exceptions=True):
             assert "did not accept the connection" in str(error)
