@@ -47,7 +47,7 @@ def test_the_gateway_answers_with_the_text_of_the_model(tmp_path):
         table = net.add_data({"x": np.arange(80.0).reshape(10, 8), "y": np.arange(10)}, split=0)
         assert ask(address, f"/api/v1/datasets/{table}/samples")["rows"][0] == ["0, 1, 2, 3, 4, 5, and 2 more", "0"]
         local._gateway = (*gateway, "--serve-precision", "float32", "--allow-host", "container.test")
-        other = local._ready(local.gateways[0]).address
+        other = local._restart_and_wait(local.gateways[0]).address
         exact = ask(
             other, "/v1/chat/completions", "container.test", messages=[{"role": "user", "content": "5"}], max_tokens=4
         )

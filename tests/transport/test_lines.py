@@ -166,8 +166,8 @@ async def test_the_time_of_a_partial_tensor_begins_anew_with_each_break() -> Non
                 await a.events.count("down", number)
                 await b.events.count("down", number)
                 partial = b.hub._begun[a.id]
-                assert partial.forgetting is not None
-                begun.append((partial, partial.forgetting))
+                assert partial.expiry is not None
+                begun.append((partial, partial.expiry))
             assert begun[0][0] is begun[1][0]
             assert not begun[1][1].cancelled()
 
