@@ -74,7 +74,7 @@ def test_damaged_bytes_are_refused_or_give_as_many_numbers():
     chance, forms = random.Random(0), [(500, "int32")]
     data = to_bytes(LABEL, [np.array([round(chance.gauss(0, 300)) for _ in range(500)], np.int32)])
     for at in range(len(data)):
-        with pytest.raises(ValueError, match=r"truncated|is not slice"):
+        with pytest.raises(ValueError, match=r"truncated|is not shard"):
             from_bytes(LABEL, data[:at], forms)
         try:
             (found,) = from_bytes(LABEL, data[:at] + chance.randbytes(1) + data[at + 1 :], forms)
