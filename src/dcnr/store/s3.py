@@ -1,4 +1,4 @@
-"""The object store in a bucket of an S3-compatible server, through obstore (docs/adr/0011-s3-store.md).
+"""The object store in a bucket of an S3-compatible server, through obstore (docs/design/adr/0011-s3-store.md).
 
 The log needs an atomic, exclusive and durable create: a PUT with ``If-None-Match: *``. After a lost response, a retry may find its own
 object. So creates are retried here, where that can be recognized, and never by obstore (``_once``). Everything else is idempotent, and
