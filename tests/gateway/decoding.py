@@ -41,15 +41,7 @@ class Computed(Model):
         top, size = settings["logprobs"], tokenizer().vocab
 
         def scored(logits: torch.Tensor, tokens: Sequence[int]) -> tuple[TokenLogprobs, ...]:
-            return tuple(
-                TokenLogprobs(
-                    token=token,
-                    logprob=one.logprob,
-                    top_tokens=tuple(id for id, _ in one.top),
-                    top_logprobs=tuple(number for _, number in one.top),
-                )
-                for token, one in zip(tokens, logprobs(logits, tokens, top, size), strict=True)
-            )
+            return tuple(logprobs(logits, tokens, top, size))
 
         sampler = Sampler(**asdict(sampling) | {"seed": seed or 0}, prompt=prompt)
         self.decoder.free(0)

@@ -107,7 +107,7 @@ def test_tokens_that_the_tokenizer_lacks_are_never_drawn():
     logits[900:] = 50.0
     assert max(_drawn(300, logits, 900, temperature=3.0)) < 900
     assert _drawn(1, logits, 900, temperature=0.0) == [int(LOGITS[:900].argmax())]
-    assert all(token < 900 for token, _ in logprobs(logits[None], [0], 20, 900)[0].top)
+    assert all(token < 900 for token in logprobs(logits[None], [0], 20, 900)[0].top_tokens)
 
 
 def test_logprobs_are_those_of_the_unchanged_logits():
@@ -115,9 +115,9 @@ def test_logprobs_are_those_of_the_unchanged_logits():
     logits[5] = -math.inf
     best = int(logits.argmax())
     found, impossible = logprobs(logits.expand(2, -1), [best, 5], 4, SIZE)
-    assert found.top[0] == (best, found.logprob)
+    assert (found.top_tokens[0], found.top_logprobs[0]) == (best, found.logprob)
     assert found.logprob == pytest.approx(float(logits.log_softmax(0)[best]), abs=1e-5)
-    assert len(found.top) == 4
+    assert len(found.top_tokens) == len(found.top_logprobs) == 4
     assert impossible.logprob == -9999.0
 
 

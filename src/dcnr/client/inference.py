@@ -72,8 +72,7 @@ class Answers:
 
     def __init__(self, client: OrchestratorClient, target: str, precision: str = "") -> None:
         """``target``: a release, ``current``, a session or a model. ``precision``: of the weights, ``fp16`` or ``float32``."""
-        self._client = client
-        self._target = target
+        self._client, self._target = client, target
         self._replicas = ReplicaTracker(client, target, precision)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
         """Backoff of the replicas that have failed, by :func:`_identity`."""
@@ -153,17 +152,10 @@ class Answers:
                 prompt_logprobs=prompt_logprobs,
                 min_tokens=min_tokens if stop else 0,
             )
-            completion = _Completion(
-                request=request, tokenizer=model.tokenizer, heard_at=asyncio.get_running_loop().time()
-            )
+            completion = _Completion(request=request, tokenizer=model.tokenizer)
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
-                    yield TokenChunk(
-                        finish=finish,
-                        fingerprint=completion.fingerprint,
-                        peer=completion.peer,
-                        certified=completion.certified,
-                    )
+                    yield replace(completion.origin, finish=finish)
                     return
                 # A failover without tokens costs no more than a new request, so it is not queued.
                 queued = completion.lost is not None and bool(completion.given)
@@ -272,9 +264,7 @@ class Answers:
             if left_s <= 0:
                 why = self.reason or completion.lost or "the PNodes do not finish loading the model"
                 raise Unavailable(f"no replica serves {self._target!r}: {why}")
-            await self._replicas.changed(
-                min(left_s, *(self._backoff_until(replica) - now for replica in ready), left_s)
-            )
+            await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
 
     def _backoff_until(self, replica: m.Replica) -> float:
         failure = self._failures.get(_identity(replica))
@@ -295,9 +285,7 @@ class Answers:
         if before is not None and asked_at <= before.at:
             return
         known = set(map(_identity, self._replicas.ready))
-        self._failures = {
-            key: failure for key, failure in self._failures.items() if key in known or failure.until > now
-        }
+        self._failures = {key: each for key, each in self._failures.items() if key in known or each.until > now}
         count = 1 if before is None else before.count + 1
         pause_s = min(limits.redial_most_s * 2.0 ** (count - 1), limits.serving_retry_s)
         self._failures[_identity(replica)] = _Backoff(count=count, at=now, until=now + pause_s)
@@ -329,7 +317,7 @@ class _Completion:
     request: m.Ask
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
-    heard_at: float
+    heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Loop time of the newest chunk, or of the start."""
     given: list[int] = field(default_factory=list)
     finish: str = ""
@@ -339,9 +327,8 @@ class _Completion:
     """The error with which the last replica failed."""
     attempts: int = 0
     """Number of consecutive replicas that failed without progress."""
-    fingerprint: str = ""
-    peer: PeerId = PeerId("")
-    certified: bool = True
+    origin: TokenChunk = field(default_factory=lambda: TokenChunk(fingerprint=""))
+    """An empty chunk that identifies the replica that was used last."""
     scored: int = 0
     """Number of the prompt's tokens whose logprobs have arrived."""
     _scored_by_replica: int = 0
@@ -350,8 +337,8 @@ class _Completion:
     def ask(self, replica: m.Replica) -> m.Ask:
         """Switches to a replica, and returns the request for it, whose prompt includes the tokens so far."""
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
-        self.fingerprint = f"{replica.serving[:12]}-{replica.serving_class[:12]}"
-        self.peer, self.certified = replica.peer, not replica.audited
+        fingerprint = f"{replica.serving[:12]}-{replica.serving_class[:12]}"
+        self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
         return replace(
             self.request,
             serving=replica.serving,
@@ -377,16 +364,8 @@ class _Completion:
         scores = answered.prompt_logprobs[max(first, 0) : max(last, 0)]
         self._scored_by_replica += len(answered.prompt_logprobs)
         self.scored += len(scores)
-        return TokenChunk(
-            tokens=answered.tokens,
-            logprobs=answered.logprobs,
-            finish=answered.finish,
-            cached=answered.cached,
-            prompt_logprobs=scores,
-            fingerprint=self.fingerprint,
-            peer=self.peer,
-            certified=self.certified,
-        )
+        chunk = replace(self.origin, tokens=answered.tokens, logprobs=answered.logprobs, prompt_logprobs=scores)
+        return replace(chunk, finish=answered.finish, cached=answered.cached)
 
 
 class _FailoverQueue:

@@ -26,13 +26,7 @@ async def _chat(request: Request) -> Response:
     if top and not scored:
         raise fields.refused("top_logprobs", "it needs logprobs: true")
     generation = read_generation(
-        fields,
-        gateway.limits,
-        model,
-        [prompt.tokens],
-        max_tokens=None,
-        chat=prompt,
-        logprobs=top if scored else -1,
+        fields, gateway.limits, model, [prompt.tokens], max_tokens=None, chat=prompt, logprobs=top if scored else -1
     )
 
     def choice(number: int, part: TextChunk, message: dict[str, Any]) -> dict[str, Any]:

@@ -97,23 +97,17 @@ class _Completion:
         return {"index": number, "text": text, "logprobs": logprobs, "finish_reason": part.finish or None}
 
     def _logprobs(self, part: TextChunk) -> dict[str, Any]:
-        names: list[str] = []
-        numbers: list[float | None] = []
-        top: list[dict[str, float] | None] = []
-        offsets: list[int] = []
-        for token in self._waiting:
-            names.append(token_text(self._tokenizer, token))
-            numbers.append(None)
-            top.append(None)
-            offsets.append(self._advance_offset(token))
+        first = [(token, None, None, self._advance_offset(token)) for token in self._waiting]
         self._waiting = []
-        prompt = [(one, self._advance_offset(one.token)) for one in part.prompt_logprobs]
-        for one, offset in (*prompt, *((scored.logprobs, self._start + scored.start) for scored in part.scored)):
-            names.append(token_text(self._tokenizer, one.token))
-            numbers.append(finite(one.logprob))
-            top.append(self._top(one))
-            offsets.append(offset)
-        return {"tokens": names, "token_logprobs": numbers, "top_logprobs": top, "text_offset": offsets}
+        scored = [(one, self._advance_offset(one.token)) for one in part.prompt_logprobs]
+        scored += [(one.logprobs, self._start + one.start) for one in part.scored]
+        rows = [*first, *((one.token, finite(one.logprob), self._top(one), offset) for one, offset in scored)]
+        return {
+            "tokens": [token_text(self._tokenizer, token) for token, _, _, _ in rows],
+            "token_logprobs": [logprob for _, logprob, _, _ in rows],
+            "top_logprobs": [top for _, _, top, _ in rows],
+            "text_offset": [offset for _, _, _, offset in rows],
+        }
 
     def _advance_offset(self, token: int) -> int:
         """Returns the character offset of the prompt's next token. Tokens with part of a character have that character's offset."""

@@ -216,12 +216,9 @@ async def respond(request: Request, generation: GenerationRequest, response_form
 
 class _ResponseWriter:
     def __init__(self, gateway: Gateway, generation: GenerationRequest, response_format: ResponseFormat) -> None:
-        self._gateway = gateway
-        self._generation = generation
-        self._format = response_format
+        self._gateway, self._generation, self._format = gateway, generation, response_format
         self._began = time.monotonic()
-        self._tokens = 0
-        self._cached = 0
+        self._tokens = self._cached = 0
         self._fingerprint: str | None = None
         self._untrusted: frozenset[str] = frozenset()
         self._head = {
@@ -233,9 +230,9 @@ class _ResponseWriter:
     async def whole(self) -> dict[str, Any]:
         merged = [TextChunk()] * len(self._generation.completions)
         async with aclosing(self._chunks()) as chunks:
-            async for number, part in chunks:
-                merged[number] = merged[number].merged(part)
-        choices = [self._format.choice(number, part) for number, part in enumerate(merged)]
+            async for number, chunk in chunks:
+                merged[number] = merged[number].merged(chunk)
+        choices = [self._format.choice(number, chunk) for number, chunk in enumerate(merged)]
         return self._object(self._format.kind, choices) | {"usage": self._usage()}
 
     async def events(self) -> AsyncGenerator[bytes]:
@@ -243,13 +240,13 @@ class _ResponseWriter:
         sent, begun = False, set[int]()
         try:
             async with aclosing(self._chunks()) as chunks:
-                async for number, part in chunks:
-                    if part.visible:
-                        choice = self._format.chunk(number, part, number not in begun)
+                async for number, chunk in chunks:
+                    if chunk.visible:
+                        choice = self._format.chunk(number, chunk, number not in begun)
                         begun.add(number)
                         sent = True
                         yield self._event([choice], self._usage() if self._generation.continuous_usage else None)
-                    elif not part.tokens:
+                    elif not chunk.tokens:
                         sent = True
                         yield b": waiting\n\n"
         except DCNRError as error:
@@ -267,16 +264,16 @@ class _ResponseWriter:
         metrics.prompt_tokens.inc(sum(map(len, generation.prompts)))
         streams = [complete(generation.model, params) for params in generation.completions]
         async with aclosing(interleave(streams, self._gateway.limits.http_silence_s)) as chunks:
-            async for number, part in chunks:
-                if part.tokens and not self._tokens:
+            async for number, chunk in chunks:
+                if chunk.tokens and not self._tokens:
                     metrics.first_token_s.observe(time.monotonic() - self._began)
-                self._tokens += part.tokens
-                metrics.answer_tokens.inc(part.tokens)
-                self._cached += part.cached
-                metrics.cached_tokens.inc(part.cached)
-                self._fingerprint = part.fingerprint or self._fingerprint
-                self._untrusted |= part.untrusted
-                yield number, part
+                self._tokens += chunk.tokens
+                metrics.answer_tokens.inc(chunk.tokens)
+                self._cached += chunk.cached
+                metrics.cached_tokens.inc(chunk.cached)
+                self._fingerprint = chunk.fingerprint or self._fingerprint
+                self._untrusted |= chunk.untrusted
+                yield number, chunk
 
     def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
         body = {**self._head, "object": kind, "system_fingerprint": self._fingerprint, "choices": choices}

@@ -71,9 +71,8 @@ def _read_message(fields: Fields) -> dict[str, str]:
         raise fields.refused("audio", "this gateway only reads text")
     reasoning = fields.text("reasoning_content") or fields.text("reasoning")
     optional = {"name": fields.text("name"), **dict.fromkeys(("reasoning_content", "thinking"), reasoning)}
-    return {"role": _ROLES[role], "content": _read_content(fields)} | {
-        name: text for name, text in optional.items() if text
-    }
+    given = {name: text for name, text in optional.items() if text}
+    return {"role": _ROLES[role], "content": _read_content(fields), **given}
 
 
 def _read_content(fields: Fields) -> str:

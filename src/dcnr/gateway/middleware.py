@@ -29,7 +29,7 @@ class Access:
     keys: tuple[str, ...] = ()
     """API keys, of which a request needs one; () = no request does."""
     hosts: frozenset[str] | None = None
-    """Host names that requests may use beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
+    """Allowed host names beside loopback ones; ``None`` = all. A set stops DNS rebinding and requests from other origins."""
     origins: frozenset[str] = frozenset()
     """Origins of other web pages that may call the API, as ``https://example.org``; ``*`` = all."""
 
@@ -94,9 +94,8 @@ class CrossOrigin(CORSMiddleware):
 
     def preflight_response(self, request_headers: Headers) -> Response:
         origin = request_headers["origin"]
-        return (
-            super().preflight_response(request_headers) if self.is_allowed_origin(origin) else _origin_refusal(origin)
-        )
+        allowed = self.is_allowed_origin(origin)
+        return super().preflight_response(request_headers) if allowed else _origin_refusal(origin)
 
 
 class RequestGuard:
@@ -106,11 +105,7 @@ class RequestGuard:
         self, app: ASGIApp, *, access: Access, limits: Limits, metrics: Metrics, public: frozenset[str]
     ) -> None:
         """``public``: paths that need no key. ``request.state.keyed`` tells them whether everything may be shown."""
-        self._app = app
-        self._public = public
-        self._access = access
-        self._limits = limits
-        self._metrics = metrics
+        self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
         self._open: Counter[bool] = Counter()
         """Number of open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
 
@@ -140,9 +135,8 @@ class RequestGuard:
         finally:
             self._open[keyed] -= 1
             self._metrics.open.dec()
-            self._metrics.requests.labels(
-                path=self._metrics.known(scope["path"]), status=response.status or "gone"
-            ).inc()
+            path = self._metrics.known(scope["path"])
+            self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
 
     def _over_limit(self, headers: Headers, keyed: bool) -> Response | None:
         most = self._limits.http_requests if keyed else self._limits.http_visitor_requests

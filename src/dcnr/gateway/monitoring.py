@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from starlette.requests import Request
@@ -17,15 +19,12 @@ class Metrics:
     def __init__(self, paths: frozenset[str]) -> None:
         self._paths = paths
         self.registry = CollectorRegistry()
-        self.requests = Counter(
-            "dcnr_http_requests", "Requests that were answered or refused.", ("path", "status"), registry=self.registry
-        )
+        counter = partial(Counter, registry=self.registry)
+        self.requests = counter("dcnr_http_requests", "Requests that were answered or refused.", ("path", "status"))
         self.open = Gauge("dcnr_http_requests_open", "Requests that are being answered.", registry=self.registry)
-        self.prompt_tokens = Counter("dcnr_prompt_tokens", "Tokens of prompts.", registry=self.registry)
-        self.cached_tokens = Counter(
-            "dcnr_prompt_tokens_cached", "Prompt tokens found in the prefix cache.", registry=self.registry
-        )
-        self.answer_tokens = Counter("dcnr_answer_tokens", "Tokens of completions.", registry=self.registry)
+        self.prompt_tokens = counter("dcnr_prompt_tokens", "Tokens of prompts.")
+        self.cached_tokens = counter("dcnr_prompt_tokens_cached", "Prompt tokens found in the prefix cache.")
+        self.answer_tokens = counter("dcnr_answer_tokens", "Tokens of completions.")
         self.first_token_s = Histogram(
             "dcnr_first_token_seconds",
             "Time from a request to its first token.",

@@ -14,6 +14,8 @@ from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompletionParams:
+    """The prompt and the sampling and stop parameters of one completion."""
+
     prompt: tuple[int, ...]
     max_tokens: int
     sampling: Sampling
@@ -144,11 +146,11 @@ async def interleave(
             if not done:
                 yield 0, TextChunk()
             for future in sorted(done, key=pending.__getitem__):
-                part = future.result()
+                chunk = future.result()
                 number = pending.pop(future)
-                if part is not None:
+                if chunk is not None:
                     pending[asyncio.ensure_future(anext(streams[number], None))] = number
-                    yield number, part
+                    yield number, chunk
     finally:
         for future in pending:
             future.cancel()

@@ -90,9 +90,7 @@ class AttentionWorkspace:
         self.flat = self.qkv.view(rows, -1)
         self.qk_complex: tuple[Tensor, ...] = ()
         if size % 2 == 0:
-            pairs = torch.view_as_complex(self.qkv.view(rows, heads + 2 * kv_heads, size // 2, 2))[
-                :, : heads + kv_heads
-            ]
+            pairs = torch.view_as_complex(self.qkv.view(rows, -1, size // 2, 2))[:, : heads + kv_heads]
             self.qk_complex = torch.split(pairs, max(1, SINGLE_THREAD_ELEMENTS // pairs[0].numel()))
         self.output = torch.zeros(rows, heads * size)
         """The concatenated outputs of the heads, before the output projection."""

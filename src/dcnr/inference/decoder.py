@@ -178,9 +178,8 @@ class Decoder:
             count = len(logits_rows)
             if not count:
                 return (torch.empty(0, *self._logits),)
-            chosen = torch.tensor(
-                [*logits_rows, *[logits_rows[0]] * (kernels.rows(count, self.kernels.padded) - count)]
-            )
+            padding = kernels.rows(count, self.kernels.padded) - count
+            chosen = torch.tensor([*logits_rows, *[logits_rows[0]] * padding])
             for index in self._live_registers:
                 registers[index] = registers[index][chosen]
             self._positions.rows = positions[chosen]

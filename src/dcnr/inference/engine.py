@@ -90,9 +90,8 @@ class Engine:
         request, token_ids, position = self.requests[row.seq], row.seq.token_ids, row.position + 1
         ask, sampling = request.ask, request.ask.sampling
         if not row.extends and not request.resample:  # A prompt logprob.
-            return TokenQuery(
-                position=position, known=token_ids[position], logprobs=max(ask.logprobs, 0), sampling=sampling
-            )
+            top = max(ask.logprobs, 0)
+            return TokenQuery(position=position, known=token_ids[position], logprobs=top, sampling=sampling)
         prompt_len = len(ask.prompt) - ask.given
         penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
         return TokenQuery(

@@ -163,10 +163,9 @@ def _attention(compiler: Compiler, info: VNodeInfo) -> Callable[..., Tensor]:
     layer = compiler.kinds.get((kv_heads, size), 0)
     compiler.kinds[kv_heads, size] = layer + 1
     kind = list(compiler.kinds).index((kv_heads, size))
+    workspace = AttentionWorkspace(kind, heads, kv_heads, size, window, compiler.kernels.alone)
     return Attention(
-        compiler.workspaces.setdefault(
-            (kind, heads, size, window), AttentionWorkspace(kind, heads, kv_heads, size, window, compiler.kernels.alone)
-        ),
+        compiler.workspaces.setdefault((kind, heads, size, window), workspace),
         layer,
         projection=compiler.matmul(weight, parts("bias")),
         gain=gains,

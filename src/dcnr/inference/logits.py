@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass
 
 from torch import Tensor
 
 from dcnr.inference.sampler import Sampler, draw, logprobs
 from dcnr.protocol.inference import Sampling, TokenLogprobs
-
-_SETTINGS = tuple(field.name for field in fields(Sampling))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,16 +46,10 @@ def process_logits(logits: Tensor, queries: Sequence[TokenQuery], vocabulary: in
     for top in {query.logprobs for query in queries if query.logprobs >= 0}:
         indexes = [index for index, query in enumerate(queries) if query.logprobs == top]
         scored = logprobs(logits[indexes], [tokens[index] for index in indexes], top, vocabulary)
-        for index, (logprob, best) in zip(indexes, scored, strict=True):
-            scores[index] = TokenLogprobs(
-                token=tokens[index],
-                logprob=logprob,
-                top_tokens=tuple(token for token, _ in best),
-                top_logprobs=tuple(value for _, value in best),
-            )
+        for index, score in zip(indexes, scored, strict=True):
+            scores[index] = score
     return list(zip(tokens, scores, strict=True))
 
 
 def _sampler(query: TokenQuery) -> Sampler:
-    settings = {name: getattr(query.sampling, name) for name in _SETTINGS}
-    return Sampler(**settings, prompt=query.prompt, answer=query.answer, suppressed=query.suppressed)
+    return Sampler(**asdict(query.sampling), prompt=query.prompt, answer=query.answer, suppressed=query.suppressed)

@@ -67,7 +67,7 @@ class EngineLoop:
 
     def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec) -> None:
         self._runner, self._pipes, self._codec = runner, pipes, codec
-        kv_tokens, slots = runner.kv_tokens // runner.stages, KV_SLOTS // runner.stages
+        kv_tokens, slots, context = runner.kv_tokens // runner.stages, KV_SLOTS // runner.stages, runner.decoder.context
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
         limits = replace(
             LIMITS,
@@ -75,9 +75,7 @@ class EngineLoop:
             mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, frame_tokens),
         )
         self._engines = [
-            Engine(
-                slots=range(first, first + slots), kv_tokens=kv_tokens, context=runner.decoder.context, limits=limits
-            )
+            Engine(slots=range(first, first + slots), kv_tokens=kv_tokens, context=context, limits=limits)
             for first in range(0, runner.stages * slots, slots)
         ]
         self._in_flight: dict[int, tuple[Batch, float]] = {}

@@ -71,9 +71,8 @@ def load(
     network = rewritten(written, SERVING)
     weights = StoredWeights(rewritten(written, settings["rewrites"]), settings["files"], on_progress)
     stages, stage = settings["parts"], settings["part"]
-    decoder = Decoder(
-        network, weights, vnodes=stages[stage] if stages else None, precision=settings["precision"], slots=KV_SLOTS
-    )
+    vnodes = stages[stage] if stages else None
+    decoder = Decoder(network, weights, vnodes=vnodes, precision=settings["precision"], slots=KV_SLOTS)
     result = network.results[0]
     logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
     embedded = min(integer(node.config, "vocab_size") for node in written.definition.nodes if node.type == "embedder")

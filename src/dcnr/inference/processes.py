@@ -41,6 +41,7 @@ _End = DCNRError | None
 @dataclass(slots=True, kw_only=True, eq=False)
 class _ServingProcess:
     model: ServeModel
+    post: Callable[[Event], None]
     status: Served
     watchdog: Watchdog
     pending: tuple[str, ...] = ()
@@ -56,6 +57,10 @@ class _ServingProcess:
     stopping: bool = False
     must_end: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the process is to be killed."""
+
+    def update(self, **changes: Any) -> None:
+        self.status = replace(self.status, **changes)
+        self.post(self.status)
 
     def finish_pending(self) -> None:
         self.watchdog.finished(*self.pending)
@@ -103,8 +108,7 @@ class ServingProcesses:
             child.send(frames.PART, message.part, message.data)
 
     def stop(self, serving: str, patience_s: float) -> None:
-        child = self._running.get(serving)
-        if child is None:
+        if (child := self._running.get(serving)) is None:
             return
         child.stopping = True
         if not child.responses:
@@ -116,22 +120,15 @@ class ServingProcesses:
     ) -> Coroutine[Any, Any, None]:
         model: ServeModel = effect.model
         status = Served(serving=model.serving, state="loading")
-        child = _ServingProcess(model=model, status=status, watchdog=Watchdog(self._limits, self._backoff))
+        child = _ServingProcess(model=model, post=post, status=status, watchdog=Watchdog(self._limits, self._backoff))
         self._running[model.serving] = child
         if len(self._running) == 1:
             self._yield_processor(True)
-        return self._run(child, effect, transfer, links, post)
+        return self._run(child, effect, transfer, links)
 
-    async def _run(
-        self,
-        child: _ServingProcess,
-        effect: Serve,
-        transfer: ObjectTransfer,
-        links: Links,
-        post: Callable[[Event], None],
-    ) -> None:
+    async def _run(self, child: _ServingProcess, effect: Serve, transfer: ObjectTransfer, links: Links) -> None:
         model = child.model
-        working = asyncio.create_task(self._communicate(child, effect, transfer, links, post))
+        working = asyncio.create_task(self._communicate(child, effect, transfer, links))
         stopped = asyncio.create_task(child.must_end.wait())
         hung = asyncio.create_task(self._wait_for_hang(child))
         tasks = working, stopped, hung
@@ -155,9 +152,9 @@ class ServingProcesses:
         reason = next((task.result() for task in (hung, working) if not task.cancelled()), "")
         if reason and not child.stopping:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
-            post(Served(serving=model.serving, state="failed", reason=reason))
+            child.post(Served(serving=model.serving, state="failed", reason=reason))
         else:
-            post(Served(serving=model.serving, state="ended"))
+            child.post(Served(serving=model.serving, state="ended"))
 
     async def _wait_for_hang(self, child: _ServingProcess) -> str:
         """Waits until the process hangs, and returns the reason. Keepalives also find one that hangs while it has no requests."""
@@ -170,14 +167,7 @@ class ServingProcesses:
                 child.pending = ("step",)
                 child.send(frames.ALIVE, 0)
 
-    async def _communicate(
-        self,
-        child: _ServingProcess,
-        effect: Serve,
-        transfer: ObjectTransfer,
-        links: Links,
-        post: Callable[[Event], None],
-    ) -> str:
+    async def _communicate(self, child: _ServingProcess, effect: Serve, transfer: ObjectTransfer, links: Links) -> str:
         """Starts the process, gives it the weights, and handles its frames. Returns why it has ended."""
         model = child.model
         try:
@@ -186,7 +176,7 @@ class ServingProcesses:
             stdout, loop = asyncio.StreamReader(), asyncio.get_running_loop()
             await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdout), child.process.stdout)
             child.stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, child.process.stdin)
-            files = await self._fetch_weights(child, effect.peer, transfer, post)
+            files = await self._fetch_weights(child, effect.peer, transfer)
             settings = {
                 "definition": model.definition.decode(),
                 "rewrites": model.rewrites,
@@ -208,17 +198,13 @@ class ServingProcesses:
                     if reason := state.pop("failed", ""):
                         return str(reason)
                     if "prepared" in state:
-                        child.status = replace(child.status, progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
-                        post(child.status)
+                        child.update(progress=_FETCHED + (1 - _FETCHED) * state["prepared"])
                         continue
-                    child.context, child.vocabulary = (
-                        state.pop("context", child.context),
-                        state.pop("vocabulary", child.vocabulary),
-                    )
+                    child.context = state.pop("context", child.context)
+                    child.vocabulary = state.pop("vocabulary", child.vocabulary)
                     if child.status.state == "loading":
                         child.finish_pending()
-                    child.status = replace(child.status, state="ready", progress=1.0, **state)
-                    post(child.status)
+                    child.update(state="ready", progress=1.0, **state)
                 elif kind == frames.ALIVE:
                     child.finish_pending()
                 elif kind == frames.PART:
@@ -232,9 +218,7 @@ class ServingProcesses:
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__
 
-    async def _fetch_weights(
-        self, child: _ServingProcess, peer: PeerId, transfer: ObjectTransfer, post: Callable[[Event], None]
-    ) -> dict[str, str]:
+    async def _fetch_weights(self, child: _ServingProcess, peer: PeerId, transfer: ObjectTransfer) -> dict[str, str]:
         """Returns the path of each VNode's weights file, after downloading those that the home lacks."""
         states = child.model.states
         whole, done = max(sum(state.size_bytes for state in states), 1), 0
@@ -246,8 +230,7 @@ class ServingProcesses:
                 path = await asyncio.to_thread(self._home.keep_weights, state.sha256, data)
             files[state.vnode] = path
             done += state.size_bytes
-            child.status = replace(child.status, progress=_FETCHED * done / whole)
-            post(child.status)
+            child.update(progress=_FETCHED * done / whole)
         used = frozenset(Sha256(state.sha256) for each in self._running.values() for state in each.model.states)
         await asyncio.to_thread(self._home.trim_weights, used, self._limits.serving_files_bytes)
         return files
@@ -286,7 +269,7 @@ class ServingProcesses:
         return self._sign(ANSWER, receipt.to_bytes())
 
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
-        """Audits another PNode's response by resampling it. Each token follows the response's own earlier ones, so one prefill is enough."""
+        """Audits another PNode's response by resampling each token after the response's own earlier ones, in one prefill."""
         response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
         try:
             message = AnswerAudited(answer=response, receipt=(await self._drawn_again(effect.receipt),))

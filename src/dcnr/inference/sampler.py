@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from dcnr.errors import ComputeError
+from dcnr.protocol.inference import TokenLogprobs
 
 _FIRST_TOP: Final = 64
 """Number of most probable tokens that are examined first. Usually they are enough, and sorting all takes much longer."""
@@ -20,6 +22,7 @@ LOGPROB_LEAST: Final = -9999.0
 """The logprob that is reported for impossible tokens: JSON has no infinities."""
 
 
+@dataclass(kw_only=True)
 class Sampler:
     """The sampling parameters of one request, with the tokens that its penalties need.
 
@@ -29,28 +32,22 @@ class Sampler:
     ``suppressed`` tokens are never sampled, unless there are no others.
     """
 
-    def __init__(
-        self,
-        *,
-        temperature: float = 1.0,
-        top_k: int = 0,
-        top_p: float = 1.0,
-        min_p: float = 0.0,
-        repetition_penalty: float = 1.0,
-        presence_penalty: float = 0.0,
-        frequency_penalty: float = 0.0,
-        seed: int = 0,
-        prompt: Sequence[int] = (),
-        answer: Sequence[int] = (),
-        suppressed: Sequence[int] = (),
-    ) -> None:
-        self.temperature, self.top_k, self.top_p, self.min_p = temperature, top_k, top_p, min_p
-        self.seed = seed
-        self._repetition, self._presence, self._frequency = repetition_penalty, presence_penalty, frequency_penalty
-        self._suppressed = set(suppressed)
-        self.penalised = bool(repetition_penalty != 1.0 or presence_penalty or frequency_penalty or suppressed)
-        self._text, self._answer = set(prompt), Counter(answer)
-        self._text |= set(answer)
+    temperature: float = 1.0
+    top_k: int = 0
+    top_p: float = 1.0
+    min_p: float = 0.0
+    repetition_penalty: float = 1.0
+    presence_penalty: float = 0.0
+    frequency_penalty: float = 0.0
+    seed: int = 0
+    prompt: Sequence[int] = ()
+    answer: Sequence[int] = ()
+    suppressed: Sequence[int] = ()
+
+    def __post_init__(self) -> None:
+        penalties = self.repetition_penalty, self.presence_penalty, self.frequency_penalty
+        self.penalised = penalties != (1, 0, 0) or bool(self.suppressed)
+        self._text, self._answer = {*self.prompt, *self.answer}, Counter(self.answer)
 
     def add(self, token: int) -> None:
         """Records the completion's next token, for the penalties."""
@@ -61,15 +58,15 @@ class Sampler:
     def penalise(self, logits: Tensor) -> Tensor:
         """Returns a copy of ``logits`` [vocabulary] with penalties and suppressed tokens applied."""
         logits = logits.clone()
-        if self._repetition != 1.0 and self._text:
+        if self.repetition_penalty != 1.0 and self._text:
             seen = torch.tensor(sorted(token for token in self._text if token < len(logits)))
             scores = logits[seen]
-            logits[seen] = torch.where(scores > 0, scores / self._repetition, scores * self._repetition)
-        if (self._presence or self._frequency) and self._answer:
+            logits[seen] = torch.where(scores > 0, scores / self.repetition_penalty, scores * self.repetition_penalty)
+        if (self.presence_penalty or self.frequency_penalty) and self._answer:
             counts = {token: count for token, count in self._answer.items() if token < len(logits)}
-            less = torch.tensor([self._presence + self._frequency * count for count in counts.values()])
+            less = torch.tensor([self.presence_penalty + self.frequency_penalty * count for count in counts.values()])
             logits[torch.tensor(list(counts))] -= less
-        suppressed = [token for token in self._suppressed if 0 <= token < len(logits)]
+        suppressed = [token for token in set(self.suppressed) if 0 <= token < len(logits)]
         if 0 < len(suppressed) < len(logits):
             logits[suppressed] = -torch.inf
         return logits
@@ -100,9 +97,8 @@ def draw(logits: Tensor, samplers: Sequence[Sampler], positions: Sequence[int], 
         cut = [index for index in drawn if _truncates(samplers[index])]
         tops = {}
         if cut:
-            values, ids = torch.topk(
-                logits[cut] if len(cut) < len(logits) else logits, min(_FIRST_TOP, logits.shape[1])
-            )
+            truncated = logits[cut] if len(cut) < len(logits) else logits
+            values, ids = torch.topk(truncated, min(_FIRST_TOP, logits.shape[1]))
             tops = {index: (values[rank].double(), ids[rank]) for rank, index in enumerate(cut)}
         for index in drawn:
             sampler = samplers[index]
@@ -153,23 +149,17 @@ def _from_top(logits: Tensor, best: float, values: Tensor, ids: Tensor, sampler:
         values, ids = top.values.double(), top.indices
 
 
-class Logprobs(NamedTuple):
-    """The logprob of one token, and the top logprobs in descending order. A token has exactly the same value in both."""
-
-    logprob: float
-    top: tuple[tuple[int, float], ...]
-
-
-def logprobs(logits: Tensor, tokens: Sequence[int], top: int, vocabulary: int) -> list[Logprobs]:
+def logprobs(logits: Tensor, tokens: Sequence[int], top: int, vocabulary: int) -> list[TokenLogprobs]:
     """The logprobs of ``tokens``, one per row of ``logits``, and of the ``top`` most probable ones, before any sampling parameter."""
     results = []
     with torch.inference_mode():
         values, ids = torch.topk(logits[:, :vocabulary], min(top, vocabulary))
         for row, token, high, best in zip(logits, tokens, values.tolist(), ids.tolist(), strict=True):
-            # One row at a time, because several are summed in another order.
+            # One row at a time, because several are summed in another order. A token gets exactly the same value in both results.
             normalizer = float(row.logsumexp(0))
-            pairs = tuple((id, max(value - normalizer, LOGPROB_LEAST)) for id, value in zip(best, high, strict=True))
             # A model may read tokens that it cannot write.
             own = float(row[token]) - normalizer if token < len(row) else LOGPROB_LEAST
-            results.append(Logprobs(max(own, LOGPROB_LEAST), pairs))
+            top_logprobs = tuple(max(value - normalizer, LOGPROB_LEAST) for value in high)
+            own = max(own, LOGPROB_LEAST)
+            results.append(TokenLogprobs(token=token, logprob=own, top_tokens=tuple(best), top_logprobs=top_logprobs))
     return results

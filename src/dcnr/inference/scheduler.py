@@ -1,8 +1,8 @@
 """The scheduler: continuous batching, chunked prefill and prefix caching.
 
-Each running sequence has a *slot* of the KV cache. A step is a flat batch of *rows*, one per token: (slot, position, token id). KV memory is
-counted in blocks of positions. Sequences are admitted first come, first served, and only if there is memory for their maximum length: so none
-is preempted, and none starves.
+Each running sequence has a *slot* of the KV cache. A step is a flat batch of *rows*, one per token: (slot, position, token id). KV memory
+is counted in blocks of positions. Sequences are admitted first come, first served, and only if there is memory for their maximum length:
+so none is preempted, and none starves.
 """
 
 from __future__ import annotations
@@ -235,9 +235,8 @@ class Scheduler:
         """Prefix caching between slots: copies the prompt's prefix from an idle or running slot that has computed more of it."""
         least = slot.num_computed_tokens + _MIN_COPY_TOKENS
         start = seq.token_ids[:least]
-        hits = [
-            hit for hit in self._slots.values() if hit.num_computed_tokens >= least and hit.token_ids[:least] == start
-        ]
+        long_enough = (hit for hit in self._slots.values() if hit.num_computed_tokens >= least)
+        hits = [hit for hit in long_enough if hit.token_ids[:least] == start]
         source = max(hits, key=lambda hit: self._cached_prefix(hit, seq), default=None)
         if source is not None and (prefix := self._cached_prefix(source, seq)) >= least:
             seq.num_cached_tokens += prefix - slot.num_computed_tokens

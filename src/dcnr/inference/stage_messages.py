@@ -61,8 +61,6 @@ def pack_sampled(engine: int, sampled: Sequence[Sampled]) -> bytes:
 
 def unpack_sampled(data: bytes) -> tuple[int, list[Sampled]]:
     engine, scored = json.loads(data)
-    return engine, [(token, None if score is None else _score(score)) for token, score in scored]
-
-
-def _score(scored: dict[str, object]) -> TokenLogprobs:
-    return TokenLogprobs(**{name: tuple(value) if isinstance(value, list) else value for name, value in scored.items()})  # type: ignore[arg-type]
+    for score in filter(None, (score for _, score in scored)):
+        score.update({name: tuple(value) for name, value in score.items() if isinstance(value, list)})
+    return engine, [(token, None if score is None else TokenLogprobs(**score)) for token, score in scored]

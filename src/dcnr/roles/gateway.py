@@ -50,17 +50,12 @@ def run_gateway(
                 ready(address)
 
         allowed = frozenset(name.lower() for name in hosts) if is_loopback(host) else None
-        asyncio.run(
-            _serve(network, listener, Access(keys=keys, hosts=allowed, origins=frozenset(origins)), precision, announce)
-        )
+        access = Access(keys=keys, hosts=allowed, origins=frozenset(origins))
+        asyncio.run(_serve(network, listener, access, precision, announce))
 
 
 async def _serve(
-    network: str,
-    listener: socket.socket,
-    access: Access,
-    precision: str,
-    ready: Callable[[], None],
+    network: str, listener: socket.socket, access: Access, precision: str, ready: Callable[[], None]
 ) -> None:
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.gateway.application import application

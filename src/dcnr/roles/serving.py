@@ -1,7 +1,7 @@
 """Entry point of a serving process, which runs the inference engine for one model or one pipeline stage of it.
 
-``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.inference.processes`) closes its standard input
-to end it. It is a separate process because the number of threads changes bits, and so that a token never waits for a training task.
+``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.inference.processes`) closes its standard
+input to end it. It is a separate process because the number of threads changes bits, and so that a token never waits for a training task.
 """
 
 from __future__ import annotations

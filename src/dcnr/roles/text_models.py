@@ -168,10 +168,7 @@ class TextModels:
         warn: Callable[[str], None] = logger.warning,
     ) -> None:
         """``precision``: of the weights, ``fp16`` or ``float32``. ``warn`` is called once for each release that should be imported again."""
-        self._warn = warn
-        self._client = client
-        self._templates = templates
-        self._precision = precision
+        self._client, self._templates, self._precision, self._warn = client, templates, precision, warn
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}

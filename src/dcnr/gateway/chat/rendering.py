@@ -23,6 +23,7 @@ from jinja2.ext import Extension, loopcontrols
 from jinja2.parser import Parser
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
+_PYTHON_ERRORS = (ArithmeticError, LookupError, TypeError, ValueError, AttributeError, RecursionError)
 _CONTINUE = "DCNR_CONTINUES_HERE "
 """Marker that is appended to a message that is continued. Its space shows whether the template trims messages."""
 
@@ -82,15 +83,7 @@ def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str
         return {"error": str(error).encode(errors="replace").decode()}
     except MemoryError:
         return {"error": "the model's chat template needs too much memory"}
-    except (
-        TemplateError,
-        ArithmeticError,
-        LookupError,
-        TypeError,
-        ValueError,
-        AttributeError,
-        RecursionError,
-    ) as error:
+    except (TemplateError, *_PYTHON_ERRORS) as error:
         return {"error": f"the model's chat template cannot be used for this conversation: {error}"}
 
 

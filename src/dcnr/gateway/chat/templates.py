@@ -39,10 +39,7 @@ class ChatTemplates:
         await self._end()
 
     async def render(
-        self,
-        template: str,
-        messages: Sequence[Mapping[str, Any]],
-        variables: Mapping[str, Any] | None = None,
+        self, template: str, messages: Sequence[Mapping[str, Any]], variables: Mapping[str, Any] | None = None
     ) -> str:
         """Renders a conversation. ``variables``: further inputs of the template, such as ``bos_token``.
 

@@ -35,10 +35,7 @@ class EvaluationSchedule:
         over: Callable[[], None],
     ) -> None:
         self.busy = False
-        self._recipe = recipe
-        self._compute = compute
-        self._emit = emit
-        self._over = over
+        self._recipe, self._compute, self._emit, self._over = recipe, compute, emit, over
         self._next = recipe().eval_every
         self._last: Base | None = None
         """The final checkpoint, while it waits for an earlier evaluation. Unlike others it cannot be skipped in favor of a later one."""

@@ -7,7 +7,7 @@ serve until then. A name without subscribers causes no work.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from dcnr.errors import DCNRError, UnknownName, UsageError
@@ -73,12 +73,9 @@ class ServedModels:
             if not connected:
                 return
             if key not in self._subscriptions:
-                self._subscriptions[key] = subscription = _Subscription(
-                    name=message.target,
-                    precision=precision,
-                    served=self._replica_set(weights),
-                    renewed_at=self._effects.now,
-                )
+                served, now = self._replica_set(weights), self._effects.now
+                subscription = _Subscription(name=message.target, precision=precision, served=served, renewed_at=now)
+                self._subscriptions[key] = subscription
                 self._effects.flows.start(self._renew(subscription, find))
         subscription = self._subscriptions[key]
         subscription.followers[request] = None
@@ -111,9 +108,7 @@ class ServedModels:
         return self._served[weights.id]
 
     def _forget_unused(self, leave: Callable[[ReplicaSet], None]) -> None:
-        used = {
-            one for subscription in self._subscriptions.values() for one in (subscription.served, subscription.next)
-        }
+        used = {one for each in self._subscriptions.values() for one in (each.served, each.next)}
         for id, served in list(self._served.items()):
             if served not in used:
                 del self._served[id]
@@ -181,22 +176,34 @@ class ServedModels:
 
     def _notify(self, subscription: _Subscription) -> None:
         served = subscription.served
+        weights, release = served.weights, served.weights.release
         known = (self._replica(served, peer, replica) for peer, replica in served.replicas.items())
         replicas = tuple(replica for replica in known if replica.state != "ending")
-        reason = (
-            ""
-            if replicas
-            else f"{served.reason or 'another PNode is being looked for'}. It will answer when that has changed"
-        )
+        why = served.reason or "another PNode is being looked for"
+        reason = "" if replicas else f"{why}. It will answer when that has changed"
         distrusted = tuple(self._effects.nodes.distrusted)
-        view = served.weights.id, reason, tuple(map(_coarse, replicas)), distrusted
+        view = weights.id, reason, tuple(map(_coarse, replicas)), distrusted
         for request, sent in subscription.followers.items():
             if sent == view:
                 continue
+            # The definition and the release only change with the weights.
             new_weights = sent is None or sent[0] != view[0]
             subscription.followers[request] = view
-            message = _message(subscription.name, served.weights, replicas, reason, new_weights)
-            self._effects.respond(request, replace(message, distrusted=distrusted), last=False)
+            update = m.Replicas(
+                target=subscription.name,
+                release=release.id if release is not None and weights.released else "",
+                session=SessionId("") if weights.released else weights.owner.id,
+                step=weights.step,
+                network=weights.owner.written.id,
+                tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
+                context=weights.context,
+                definition=weights.definition if new_weights else b"",
+                description=release.to_bytes() if release is not None and new_weights else b"",
+                replicas=replicas,
+                reason=reason,
+                distrusted=distrusted,
+            )
+            self._effects.respond(request, update, last=False)
 
     def _replica(self, served: ReplicaSet, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
@@ -220,31 +227,5 @@ class ServedModels:
 
 def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change a client must hear of at once. Request counts are left out: they change all the time."""
-    return (
-        replica.peer,
-        replica.addresses,
-        replica.serving_class,
-        replica.state,
-        int(20 * replica.progress),
-        replica.waiting > 0,
-    )
-
-
-def _message(
-    name: str, weights: ModelVersion, replicas: tuple[m.Replica, ...], reason: str, new_weights: bool
-) -> m.Replicas:
-    """Builds the update for subscribers. ``new_weights``: include the definition and the release, which only change with the weights."""
-    release = weights.release
-    return m.Replicas(
-        target=name,
-        release=release.id if release is not None and weights.released else "",
-        session=SessionId("") if weights.released else weights.owner.id,
-        step=weights.step,
-        network=weights.owner.written.id,
-        tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
-        context=weights.context,
-        definition=weights.definition if new_weights else b"",
-        description=release.to_bytes() if release is not None and new_weights else b"",
-        replicas=replicas,
-        reason=reason,
-    )
+    progress = int(20 * replica.progress)
+    return replica.peer, replica.addresses, replica.serving_class, replica.state, progress, replica.waiting > 0

@@ -20,7 +20,7 @@ from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import Base
 
 RESULT = -1
-"""Edge number of a placement's first output; further ones count down. Microbatches wait for outputs too, because ``Done`` may arrive first."""
+"""Edge number of a placement's first output; further ones count down. Microbatches wait for outputs too: ``Done`` may arrive first."""
 
 
 @dataclass(slots=True)

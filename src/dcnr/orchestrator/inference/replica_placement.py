@@ -67,11 +67,8 @@ def choose_pnode(
     for peer, node in effects.nodes.items():
         if not node.usable or peer in without:
             continue
-        if (
-            obstacle := failed.get(peer)
-            or unfit(need, effects, node, trusted=trusted)
-            or _no_memory(need, effects, node)
-        ):
+        obstacle = failed.get(peer) or unfit(need, effects, node, trusted=trusted) or _no_memory(need, effects, node)
+        if obstacle:
             obstacles[obstacle] = obstacles.get(obstacle, 0) + 1
             continue
         loaded = any(state.serving == need.serving for state in node.servings)

@@ -138,10 +138,6 @@ class ReplicaSet:
         self.weights.owner.commits.held.append(self.weights.step)
 
     @property
-    def ready(self) -> bool:
-        return any(replica.ready for replica in self.replicas.values())
-
-    @property
     def sufficient(self) -> bool:
         """Whether this set can replace an older one: it has capacity for that one's requests, or will not soon gain any."""
         ready = [replica for replica in self.replicas.values() if replica.ready]
@@ -249,7 +245,7 @@ class ReplicaSet:
             self._send_serve(replica)
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
-        """Adds a replica on a much faster PNode or a spare on a second machine, or ends the slowest one if it was not needed for a while."""
+        """Adds a replica on a much faster PNode or a spare on a second machine, or ends the slowest one if it is not needed any more."""
         effects, need = self.effects, self.weights.need
         speed = speeds(need, effects)
         trusted = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
@@ -291,22 +287,16 @@ class ReplicaSet:
     def _best(self) -> Node | tuple[m.ModelPart, ...] | str:
         """Where to add a replica: a trusted PNode, else pipeline stages if there is no replica yet, else an untrusted PNode; or why
         nowhere."""
-        weights, failed = self.weights, self._recent_failures()
-        candidate = choose_pnode(weights.need, self.effects, {*self.replicas, *self._avoided}, failed)
+        need, effects, failed = self.weights.need, self.effects, self._recent_failures()
+        without = {*self.replicas, *self._avoided}
+        candidate = choose_pnode(need, effects, without, failed)
         if isinstance(candidate, str) and self._avoided and not self.replicas:
-            candidate = choose_pnode(weights.need, self.effects, (), failed)  # Other clients may reach it.
-        parts = (
-            ()
-            if self.replicas or isinstance(candidate, Node)
-            else divide(weights.layout, weights.need, self.effects, failed)
-        )
-        if parts:
+            candidate = choose_pnode(need, effects, (), failed)  # Other clients may reach it.
+        if isinstance(candidate, Node):
+            return candidate
+        if not self.replicas and (parts := divide(self.weights.layout, need, effects, failed)):
             return parts
-        if isinstance(candidate, str) and self.effects.community is not None:
-            candidate = choose_pnode(
-                weights.need, self.effects, {*self.replicas, *self._avoided}, failed, trusted=False
-            )
-        return candidate
+        return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
 
     def _add(self, candidate: Node | tuple[m.ModelPart, ...]) -> None:
         effects = self.effects
@@ -328,9 +318,8 @@ class ReplicaSet:
         )
         self.replicas[peer] = replica
         # A PNode keeps the model for a while after its last client has gone, so for the next client nothing is added.
-        if not any(
-            one.serving == serving and one.state in ("loading", "ready") for one in effects.nodes[peer].servings
-        ):
+        held = {one.serving for one in effects.nodes[peer].servings if one.state in ("loading", "ready")}
+        if serving not in held:
             effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
         self._send_serve(replica)
 
