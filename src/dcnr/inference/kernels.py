@@ -13,7 +13,7 @@ choose their code by the number of rows, and each code rounds differently. What 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import torch
@@ -60,8 +60,11 @@ def linear(weight: Tensor, bias: Tensor | None, *, half: bool, alone: bool, tile
         return lambda x: fbgemm(x, packed)
     count = max(_VECTOR, _TILE // weight.shape[1] // _VECTOR * _VECTOR)
     tiles = torch.split(weight.half(), count)
-    biases = [None for _ in tiles] if bias is None else torch.split(bias, count)
-    return lambda x: torch.cat([matmul(x, w.float(), b) for w, b in zip(tiles, biases, strict=True)], dim=1)
+    return _tiled(matmul, tiles, [None for _ in tiles] if bias is None else torch.split(bias, count))
+
+
+def _tiled(matmul: Callable[..., Tensor], tiles: Sequence[Tensor], biases: Sequence[Tensor | None]) -> Function:
+    return lambda x: torch.cat([matmul(x, tile.float(), bias) for tile, bias in zip(tiles, biases, strict=True)], dim=1)
 
 
 def _by_rows(x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
