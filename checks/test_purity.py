@@ -19,6 +19,7 @@ PURE = (
     "ids",
     "errors",
     "config",
+    "limit_aliases",
     "machine",
     "flow",
     "protocol",

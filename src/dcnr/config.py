@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dcnr.limit_aliases import with_aliases
+
 PROTOCOL_VERSION_MIN = 1
 PROTOCOL_VERSION_MAX = 1
 GROUP_VERSION = 1
@@ -12,6 +14,7 @@ GROUP_SECRET_DIGITS = 32
 """Hexadecimal digits of a group's secret. Whoever sees a certificate of the group can try secrets offline, without a limit."""
 
 
+@with_aliases
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """All timeouts (in seconds), sizes (in bytes) and other bounds. One instance is passed to all state machines and I/O code."""

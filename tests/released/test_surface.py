@@ -7,8 +7,10 @@ import importlib
 import importlib.util
 import inspect
 import json
+import re
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -18,7 +20,8 @@ import typer.main
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client import blocking, connect
-from tests.released import FOLDER, SURFACE
+from dcnr.config import LIMITS, Limits
+from tests.released import FOLDER, SOURCES, SURFACE
 
 NODE_TYPES = {
     "dcnr.adapters.torch.library": "LIBRARY",
@@ -132,3 +135,13 @@ def test_a_former_module_name_runs_as_a_program() -> None:
     command = [sys.executable, "-P", "-m", "dcnr.adapters.chat.rendering", "10", str(1 << 32), "100"]
     request = json.dumps({"template": "{{ 6 * 7 }}", "variables": {}})
     assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)
+
+
+def test_limits_can_be_read_and_set_by_their_released_names() -> None:
+    """``AsyncClient`` takes them as an argument."""
+    with tarfile.open(SOURCES["20ec03c"]) as archive:
+        names = re.findall(r"^    (\w+): ", archive.extractfile("src/dcnr/config.py").read().decode(), re.MULTILINE)
+    assert len(names) > 200
+    for name in names:
+        assert getattr(dataclasses.replace(LIMITS, **{name: -7}), name) == -7
+    assert Limits(answers_at_once=3) == Limits(max_num_seqs=3) != LIMITS
