@@ -335,7 +335,7 @@ def test_an_adder_makes_the_sum_of_one_process_with_the_weights_of_any_step(sess
     ):
         refused = adder.run(task)
         assert (refused.part, reason in refused.reason) == (len(task.parts) - 1, True)
-    for parts, reason in ((right.parts * 2, "microbatch 0 is in a sum that was added before"), ((), "no slices")):
+    for parts, reason in ((right.parts * 2, "microbatch 0 is in a sum that was added before"), ((), "no shards")):
         with pytest.raises(ComputeError, match=reason):
             adder.run(replace(right, parts=parts))
 
@@ -357,13 +357,13 @@ def test_missing_and_foreign_slices_change_no_weight(session):
     update = names(updater.run(t.UpdateModel(step=1, slices=SLICES)).update)
     after = updater.run(t.WriteWeights(slices=SLICES))
     for slices in ((), update[:2], update[::-1], (*update[:2], names(after)[2])):
-        with pytest.raises(ComputeError, match="slice"):
+        with pytest.raises(ComputeError, match="shard"):
             other.run(t.ApplyUpdate(step=1, slices=slices))
     assert other.run(t.WriteWeights(slices=SLICES)) == before
     other.run(t.ApplyUpdate(step=1, slices=update))
     assert other.run(t.WriteWeights(slices=SLICES)) == after
     for slices in (names(after)[:2], (*names(after)[:2], names(before)[2])):
-        with pytest.raises(ComputeError, match="is not slice"):
+        with pytest.raises(ComputeError, match="is not shard"):
             session.open(step=1, weights=slices)
 
 
