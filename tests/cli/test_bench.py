@@ -34,7 +34,7 @@ from dcnr.devtools.bench import (
     train,
 )
 from dcnr.devtools.bench.stage import stage
-from dcnr.devtools.bench.train import Samples, Stage, ask, child, memory, split
+from dcnr.devtools.bench.train import PlacedStage, Samples, ask, child, memory, split
 from dcnr.errors import ComputeError, Unavailable, UsageError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -89,8 +89,8 @@ def test_memory_is_compared_at_the_peak_of_sessions_that_were_placed_alike() -> 
     samples.placed = [usual, other, usual]
     nothing = network.definition
     stages = [
-        Stage(pnode=1, vnodes=4, definition=nothing, in_flight=3),
-        Stage(pnode=0, vnodes=3, definition=nothing, in_flight=1),
+        PlacedStage(pnode=1, vnodes=4, definition=nothing, in_flight=3),
+        PlacedStage(pnode=0, vnodes=3, definition=nothing, in_flight=1),
     ]
     found = memory(stages, samples, [[5, 6], [40, 20]])
     assert [part["difference"] for part in found["samples"]["pnodes"]] == [30 - 6, 60 - 40]

@@ -11,11 +11,11 @@ from typer.testing import CliRunner
 from dcnr.cli.main import app
 from dcnr.devtools.bench import recovery
 from dcnr.devtools.bench.recovery import (
-    Following,
-    Loss,
+    PNodeLoss,
+    SessionFollower,
     checkpoints,
     kill_owner,
-    lose,
+    kill_pnode,
     regains,
     start,
     succession,
@@ -32,8 +32,8 @@ from tests.waiting import until
 FIELDS = {"bench", "figure", "value", "unit", "against", "goal", "holds", "samples"}
 
 
-def a_loss(regain_s: float) -> Loss:
-    return Loss(
+def a_loss(regain_s: float) -> PNodeLoss:
+    return PNodeLoss(
         regain_s=regain_s, step_s=0.25, idle_s=regain_s - 0.1, steps_after_commit=3, phases_ms={"detected": 1.0}
     )
 
@@ -79,9 +79,9 @@ def test_only_recovery_has_a_long_form() -> None:
 def test_real_deaths_and_a_real_checkpoint_are_measured(tmp_path: Path) -> None:
     model = templates.gpt(layers=2, dim=32, heads=2, vocab=256, context=16)
     with LocalNetwork(tmp_path, 2, 1, orchestrators=2) as local, connect(local.address) as net:
-        following = Following(start(net, model, steps=10**6))
+        following = SessionFollower(start(net, model, steps=10**6))
         before = [child.pid for child in local.pnodes]
-        loss = lose(local, following, 6)
+        loss = kill_pnode(local, following, 6)
         assert sum(a != b.pid for a, b in zip(before, local.pnodes, strict=True)) == 1
         assert list(loss.phases_ms) == ["detected", "decided", "logged", "ticketed", "loaded", "regained"]
         assert loss.regain_s > loss.step_s > 0

@@ -14,7 +14,7 @@ from tests.cli.test_usage import dcnr
 
 def test_the_simulated_figures_stand_beside_their_goals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale_simulated, "MODEL", {"layers": 1, "dim": 64, "heads": 2, "vocab": 512, "context": 64})
-    small = {"BATCH": 16, "STEPS": {1: 1, 2: 1, 8: 1, 9: 1}, "GROWN": (2, 8), "LOCAL_STEPS": 1, "RARER": 1}
+    small = {"BATCH": 16, "STEPS": {1: 1, 2: 1, 8: 1, 9: 1}, "GROWN": (2, 8), "LOCAL_STEPS": 1, "HEARTBEAT_FACTOR": 1}
     for name, value in (small | {"FASTEST_GFLOPS": 1.0, "LOCAL_GFLOPS": 1.0}).items():
         monkeypatch.setattr(scale_simulated, name, value)
     lines = dcnr("bench", "scale", "--pnodes", "8", "--rounds", "1").stdout.splitlines()

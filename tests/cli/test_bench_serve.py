@@ -37,10 +37,10 @@ class Counting:
     def __init__(self):
         self.read_texts, self.continued = [], []
 
-    def read(self, text):
+    def prefill(self, text):
         self.read_texts.append(text)
 
-    def write(self, text, count):
+    def decode(self, text, count):
         assert text == self.read_texts[-1]
         self.continued.append((len(text), count))
         return [0.0, 1.0, 2.0]

@@ -29,14 +29,14 @@ from dcnr.devtools.faults.chaos_plan import (
     LASTING,
     LONG_STOP_S,
     SHORT_STOP_S,
-    Fault,
+    PlannedFault,
     faults,
     parse_duration,
     parse_kinds,
     windows,
 )
-from dcnr.devtools.faults.chaos_report import Report, Row
-from dcnr.devtools.faults.chaos_run import Hand, hand, read_processes
+from dcnr.devtools.faults.chaos_report import FaultOutcome, Report
+from dcnr.devtools.faults.chaos_run import FaultInjector, fault_injector, read_processes
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.roles import client as wiring
 from dcnr.runtime.process_start import start_of
@@ -46,9 +46,9 @@ from dcnr.trust.recomputation import RecomputationVerdict
 
 ALL = tuple(KINDS)
 KILL_STOP_RESTART = ("kill", "stop", "restart")
-KILL = Fault(at_s=0, kind="kill", victim=0, lasts_s=0)
-PARTITION = Fault(at_s=0, kind="partition", victim=0, lasts_s=9.0)
-STOP = Fault(at_s=0, kind="stop", victim=0, lasts_s=9.0)
+KILL = PlannedFault(at_s=0, kind="kill", victim=0, lasts_s=0)
+PARTITION = PlannedFault(at_s=0, kind="partition", victim=0, lasts_s=9.0)
+STOP = PlannedFault(at_s=0, kind="stop", victim=0, lasts_s=9.0)
 
 # --- the plan ----------------------------------------------------------------------------------------------
 
@@ -74,7 +74,7 @@ def test_a_seed_is_a_plan() -> None:
 def test_a_seed_gives_the_same_plan_on_every_machine() -> None:
     """Somebody else repeats it by its seed."""
     (first, *_) = faults(7, for_s=60, every_s=20, kinds=KILL_STOP_RESTART, victims=4)
-    assert first == Fault(at_s=16.48, kind="kill", victim=2, lasts_s=0.0)
+    assert first == PlannedFault(at_s=16.48, kind="kill", victim=2, lasts_s=0.0)
 
 
 def test_other_kinds_come_at_the_same_times_to_the_same_victims() -> None:
@@ -155,15 +155,15 @@ def record(folder: Path, process: subprocess.Popen[bytes], switch: str = "", **c
     (folder / "processes.json").write_text(json.dumps(written))
 
 
-def struck(striking: Hand, fault: Fault, now_s: float = 0.0) -> tuple[str, str]:
-    victim, skipped = striking.strike(fault, now_s)
+def struck(injector: FaultInjector, fault: PlannedFault, now_s: float = 0.0) -> tuple[str, str]:
+    victim, skipped = injector.inject(fault, now_s)
     return victim.name, skipped
 
 
 def test_a_process_that_is_not_what_the_record_says_is_left_alone(tmp_path: Path) -> None:
-    with subprocess.Popen(WAITING, stdin=subprocess.PIPE) as other, hand(tmp_path, os.getpid()) as striking:
+    with subprocess.Popen(WAITING, stdin=subprocess.PIPE) as other, fault_injector(tmp_path, os.getpid()) as injector:
         record(tmp_path, other)
-        assert struck(striking, KILL) == ("pnode-0", "it was already dead")
+        assert struck(injector, KILL) == ("pnode-0", "it was already dead")
         assert other.poll() is None
         other.kill()
 
@@ -192,12 +192,12 @@ def test_a_stopped_process_is_continued_at_the_end_whatever_happens(
     record(tmp_path, process)
 
     def interrupted() -> None:
-        with hand(tmp_path, os.getpid()) as striking:
-            assert struck(striking, STOP, 1.0) == ("pnode-0", "")
+        with fault_injector(tmp_path, os.getpid()) as injector:
+            assert struck(injector, STOP, 1.0) == ("pnode-0", "")
             os.waitpid(process.pid, os.WUNTRACED)
             assert psutil.Process(process.pid).status() == psutil.STATUS_STOPPED
-            assert struck(striking, STOP, 2.0) == ("pnode-0", "it was already stopped")
-            assert striking.undo(9.9) == []
+            assert struck(injector, STOP, 2.0) == ("pnode-0", "it was already stopped")
+            assert injector.undo(9.9) == []
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
@@ -207,12 +207,12 @@ def test_a_stopped_process_is_continued_at_the_end_whatever_happens(
 
 
 def test_a_process_that_is_not_ready_is_let_start(tmp_path: Path, process: subprocess.Popen[bytes]) -> None:
-    with hand(tmp_path, os.getpid()) as striking:
+    with fault_injector(tmp_path, os.getpid()) as injector:
         record(tmp_path, process, ready=False)
-        assert struck(striking, KILL) == ("pnode-0", "it had not restarted yet")
+        assert struck(injector, KILL) == ("pnode-0", "it had not restarted yet")
         assert process.poll() is None
         record(tmp_path, process)
-        assert struck(striking, KILL) == ("pnode-0", "")
+        assert struck(injector, KILL) == ("pnode-0", "")
         assert process.wait() == -signal.SIGKILL
 
 
@@ -223,16 +223,16 @@ def test_a_process_that_was_cut_off_can_be_reached_at_the_end(tmp_path: Path, pr
     with socket.create_server(("127.0.0.1", 0)) as listening:
         target = f"127.0.0.1:{listening.getsockname()[1]}"
         record(tmp_path, process, switch.address, address=target)
-        with hand(tmp_path, os.getpid()) as striking:
-            assert struck(striking, PARTITION, 1.0) == ("pnode-0", "")
+        with fault_injector(tmp_path, os.getpid()) as injector:
+            assert struck(injector, PARTITION, 1.0) == ("pnode-0", "")
             dialled = socket.create_connection((host, int(port)), 20.0)
             dialled.sendall(f"CONNECT {target} HTTP/1.1\r\n\r\n".encode())
-            assert striking.undo(9.9) == []
+            assert injector.undo(9.9) == []
             cut(switch.address, "another", "127.0.0.1:1").close()  # Answered after what was asked before.
             listening.setblocking(False)
             with pytest.raises(BlockingIOError):
                 listening.accept()
-            assert striking.undo(10.0) == ["pnode-0 can be reached again"]
+            assert injector.undo(10.0) == ["pnode-0 can be reached again"]
         with dialled:
             assert dialled.recv(99) == b"HTTP/1.1 200 OK\r\n\r\n"
     switch.stop()
@@ -302,8 +302,11 @@ def test_two_hands_at_once_are_one_too_many(tmp_path: Path, process: subprocess.
     """Neither could tell what it has done. Whoever comes after the first has ended, or was killed, may."""
     record(tmp_path, process)
     for _ in range(2):
-        with hand(tmp_path, os.getpid()) as first:
-            with pytest.raises(Unavailable, match="another `dcnr chaos` is running"), hand(tmp_path, os.getpid()):
+        with fault_injector(tmp_path, os.getpid()) as first:
+            with (
+                pytest.raises(Unavailable, match="another `dcnr chaos` is running"),
+                fault_injector(tmp_path, os.getpid()),
+            ):
                 pass
             assert first.undo() == []
 
@@ -319,9 +322,9 @@ def placed(base_step: int) -> Placed:
     return Placed(index=9, base_step=base_step, window=1, vnodes={}, why={}, numeric_class="")
 
 
-def row(at_s: float, done_before: int, kind: str = "kill", skipped: str = "") -> Row:
-    fault = Fault(at_s=at_s, kind=kind, victim=0, lasts_s=0.0)
-    return Row(fault=fault, name="pnode-0", at_s=at_s, done_before=done_before, skipped=skipped)
+def row(at_s: float, done_before: int, kind: str = "kill", skipped: str = "") -> FaultOutcome:
+    fault = PlannedFault(at_s=at_s, kind=kind, victim=0, lasts_s=0.0)
+    return FaultOutcome(fault=fault, name="pnode-0", at_s=at_s, done_before=done_before, skipped=skipped)
 
 
 def verdict(*, equal: bool = True) -> RecomputationVerdict:
@@ -331,7 +334,7 @@ def verdict(*, equal: bool = True) -> RecomputationVerdict:
     )  # fmt: skip
 
 
-def told(report: Report, events: list[tuple[float, SessionEvent]]) -> list[list[Row]]:
+def told(report: Report, events: list[tuple[float, SessionEvent]]) -> list[list[FaultOutcome]]:
     return [report.take(now_s, event) for now_s, event in events]
 
 
@@ -413,7 +416,7 @@ def test_the_table_has_a_line_for_every_fault(capsys: pytest.CaptureFixture[str]
     report.add(row(100.0, 10))
     told(report, [(101.0, placed(5)), (104.5, done(11))])
     report.add(row(120.0, 11, skipped="it had not restarted yet"))
-    report.add(Row(fault=STOP, name="pnode-1", at_s=130.0, done_before=11, idle=True))
+    report.add(FaultOutcome(fault=STOP, name="pnode-1", at_s=130.0, done_before=11, idle=True))
     told(report, [(130.5, done(12))])
     assert list(report.table()) == [
         ("100.0 s", "kill", "pnode-0", "10", "4.50 s", "4.50 s", "placed anew"),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dcnr.devtools.faults import demo_run
-from dcnr.devtools.faults.demo_run import POLL_INTERVAL_S, Story, Work
+from dcnr.devtools.faults.demo_run import POLL_INTERVAL_S, BackgroundResult, DemoRun
 from dcnr.errors import Unreachable
 
 
@@ -21,11 +21,11 @@ def test_colours_and_memory_are_asked_for_at_intervals(monkeypatch: pytest.Monke
     asked: list[float] = []
     net: Any = SimpleNamespace(nodes=lambda: asked.append(clock[0]) or ())
     nothing: Any = SimpleNamespace(pnodes=[])
-    told = Story(nothing, net, nothing, nothing, steps=10)
+    told = DemoRun(nothing, net, nothing, nothing, steps=10)
 
     def answered() -> None:
-        match told._news.next(60.0):
-            case Work(then=then, result=result):
+        match told._events.next(60.0):
+            case BackgroundResult(then=then, result=result):
                 then(result)
             case other:
                 pytest.fail(f"expected an answer, found {other}")
@@ -61,6 +61,6 @@ def test_a_poll_without_an_answer_is_repeated_and_not_reported(
     net: Any = SimpleNamespace(nodes=nodes)
     run: Any = SimpleNamespace(events=events)
     nothing: Any = SimpleNamespace(pnodes=[])
-    Story(nothing, net, run, nothing, steps=10).tell()
+    DemoRun(nothing, net, run, nothing, steps=10).run()
     assert repeated.is_set()
     assert "no answer" not in capsys.readouterr().out

@@ -17,7 +17,7 @@ from dcnr.cli.show.display import follow
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.description import EventFormatter, Meter
 from dcnr.client.validation import Validation
-from dcnr.devtools.faults.demo_run import Facts
+from dcnr.devtools.faults.demo_run import DemoResults
 from dcnr.devtools.faults.screen import PNodeRow, Screen, summarise
 from dcnr.ids import SessionId
 from dcnr.protocol.messages import NodeInfo
@@ -227,23 +227,23 @@ def verdict(equal: bool) -> RecomputationVerdict:
 
 
 def test_the_demos_promises_are_judged_by_what_happened() -> None:
-    facts = Facts(losses={n: 5.0 - n / 10 for n in range(1, 31)})
+    facts = DemoResults(losses={n: 5.0 - n / 10 for n in range(1, 31)})
     assert facts.loss_fell
     facts.validations = [(10, 3.0), (20, 3.5)]
     assert not facts.loss_fell
-    assert not Facts(losses=dict.fromkeys(range(1, 31), 5.0)).loss_fell
-    assert not Facts().loss_fell
+    assert not DemoResults(losses=dict.fromkeys(range(1, 31), 5.0)).loss_fell
+    assert not DemoResults().loss_fell
 
-    facts = Facts(finished=True, placed_again=True)
+    facts = DemoResults(finished=True, placed_again=True)
     assert not facts.survived
     facts.killed = 2
     assert facts.survived
     facts.finished = False
     assert not facts.survived
 
-    assert not Facts().equal
-    assert not Facts(verdict=verdict(False)).equal
-    assert Facts(verdict=verdict(True)).equal
+    assert not DemoResults().equal
+    assert not DemoResults(verdict=verdict(False)).equal
+    assert DemoResults(verdict=verdict(True)).equal
 
 
 @pytest.mark.parametrize(("reason", "fine"), [("requested", True), ("shard abc is missing", False)])

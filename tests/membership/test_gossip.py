@@ -9,7 +9,7 @@ from typing import TypeVar
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.devtools.sim.membership import Listed, founded
+from dcnr.devtools.sim.membership import InviteAddresses, founded
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Emit, Instant, LinkDown, LinkUp, Received, Send
 from dcnr.membership.community import Community
@@ -310,7 +310,7 @@ def test_a_new_orchestrator_is_told_to_everybody_at_once() -> None:
 
 def test_sources_are_tried_until_there_is_a_link() -> None:
     remembered = remembered_bytes([Candidate(peer=SECOND.id, role="pnode", addresses=("192.0.2.2:1",))])
-    pnode = Talk(PNODE, sources=(Listed(["192.0.2.1:1"]),), remembered=remembered)
+    pnode = Talk(PNODE, sources=(InviteAddresses(["192.0.2.1:1"]),), remembered=remembered)
     expected = {Dial(peer=PeerId(""), addresses=("192.0.2.1:1",)), Dial(peer=SECOND.id, addresses=("192.0.2.2:1",))}
     assert {e for e in pnode.taken() if isinstance(e, Dial)} == expected
     assert {e for e in pnode.rounds(3) if isinstance(e, Dial)} == expected

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dcnr.devtools.sim.process import Start
+from dcnr.devtools.sim.process import StartArguments
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.templates import mlp
@@ -38,7 +38,7 @@ class Community(Stage):
         )
         self.world.store.objects[charter_key(1)] = seal(charter.to_bytes(), GOVERNOR)
 
-    def _orchestrator(self, start: Start) -> OrchestratorMachine:
+    def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         return OrchestratorMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -51,7 +51,7 @@ class Community(Stage):
             signer=ORCHESTRATOR,
         )
 
-    def _pnode(self, start: Start) -> PNodeMachine:
+    def _pnode(self, start: StartArguments) -> PNodeMachine:
         machine: Any = super()._pnode(start)
         joined = community(self.charter)
         machine._community = machine._authority._community = joined

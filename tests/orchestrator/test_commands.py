@@ -65,7 +65,7 @@ def what_it_has(stage: Stage, process: Process) -> str:
 def test_commands_in_any_order_leave_a_session_that_somebody_has(seed: int) -> None:
     draw = random.Random(seed)
     stage = a_stage(orchestrators=1 + seed % 3, checkpoint_every=draw.choice((1, 2, 5)), seed=seed, compute_s=0.05)
-    stage.world.watch.causes += 1_000  # Any number of rollbacks is allowed.
+    stage.world.checker.causes += 1_000  # Any number of rollbacks is allowed.
     stage.run_until("orchestrator tells: step_done step=2")
     session = session_of(stage)
     slow_store(stage, draw)

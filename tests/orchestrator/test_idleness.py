@@ -66,7 +66,7 @@ def test_a_session_says_that_only_an_untrusted_group_has_room(memory_bytes: int)
 def test_a_session_whose_only_pnode_hangs_says_so(monkeypatch) -> None:
     stage = Stage(pnodes=1, recipe=Recipe(steps=1000, batch_size=1, microbatches=1), compute_s=0.05)
     stage.run_until("orchestrator tells: step_done step=1")
-    stage.world.watch.causes += 1  # The hang is a fault that may cost a rollback.
+    stage.world.checker.causes += 1  # The hang is a fault that may cost a rollback.
     reason = "one of its computations has not ended after 99.0 s"
     monkeypatch.setattr(PNodes, "_hang_reason", lambda self, heartbeat: reason)
     stage.run_for(5.0)

@@ -414,7 +414,7 @@ def test_a_paused_pnode_that_is_alone_stops_computing_until_the_pause_ends() -> 
     stage = a_stage(ENDLESS, pnodes=1)
     stage.run_until("orchestrator tells: step_done step=5")
     (pnode,) = stage.pnodes
-    stage.world.watch.causes += 1
+    stage.world.checker.causes += 1
     stage.world.deliver(pnode, Pause(on=True))
     stage.run_till(lambda: bool(told(stage, "pnode_gone")), "it stops")
     assert any(": MoveRefused" in line for line in stage.lines)

@@ -222,7 +222,7 @@ def test_a_pnode_whose_task_hangs_is_not_taken_back_before_it_returns() -> None:
     while hanging.computing:
         stage.run_for(0.0005)
     hanging.computing = True  # The worker never comes to what it is handed next.
-    stage.world.watch.causes += 1
+    stage.world.checker.causes += 1
     stage.run_for(13.0)
     for _ in range(4):
         stage.run_for(1.3)

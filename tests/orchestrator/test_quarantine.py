@@ -30,7 +30,7 @@ def failed(peer: PeerId) -> SettledWork:
 
 def accuse(stage: Community, *accused: Process) -> None:
     """Settle made-up failures. The simulator must not object that these PNodes compute correctly."""
-    watch: Any = stage.world.watch
+    watch: Any = stage.world.checker
     watch._quarantined = lambda peer, reason: None
     machine: Any = stage.orchestrator.machine
     machine._ledger.settle([failed(process.peer) for process in accused])
@@ -169,7 +169,7 @@ def test_one_pnode_cannot_end_a_session_by_failing_before_and_after_a_restart_of
         owner = owner_at(stage)
         vnode, spot = next(iter(owner.state.placement.items()))
         hosts.append(spot.peer)
-        stage.world.watch.causes += 1
+        stage.world.checker.causes += 1
         owner.failures.task_failed(vnode, 2500, "no memory")
         stage.run_for(5.0)
         if len(hosts) == 1:

@@ -9,7 +9,7 @@ import pytest
 
 from dcnr.config import Limits
 from dcnr.devtools.sim import community
-from dcnr.devtools.sim.process import Start
+from dcnr.devtools.sim.process import StartArguments
 from dcnr.devtools.sim.releases import _added, a_release, stored, weights
 from dcnr.devtools.sim.run import dataset
 from dcnr.membership.community import Community
@@ -377,7 +377,7 @@ class Members(Stage):
         super().__init__(pnodes=2, recipe=replace(RECIPE, steps=3))
         self.world.store.objects.update(community.certificates([pnode.peer for pnode in self.pnodes[:operators]]))
 
-    def _orchestrator(self, start: Start) -> OrchestratorMachine:
+    def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         return OrchestratorMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -388,7 +388,7 @@ class Members(Stage):
             **community.orchestrator(start),
         )
 
-    def _pnode(self, start: Start) -> PNodeMachine:
+    def _pnode(self, start: StartArguments) -> PNodeMachine:
         return PNodeMachine(
             peer=start.peer,
             incarnation=start.incarnation,

@@ -105,7 +105,7 @@ def test_more_steps_after_a_damaged_last_checkpoint_begin_at_an_older_one(damage
         states = CheckpointManifest.from_bytes(stage.world.store.objects[key], sha256).states
         key = object_key(session, next(iter(states.values())).sha256)
     stage.world.store.damage(key, missing=False)
-    stage.world.watch.causes += 1
+    stage.world.checker.causes += 1
     if restarted:
         stage.kill(stage.orchestrator)
         stage.start(stage.orchestrator)

@@ -49,7 +49,7 @@ def placements(stage: Stage) -> list[set[str]]:
 def test_hosts_that_cannot_reach_each_other_are_parted_and_the_session_ends_while_they_cannot() -> None:
     stage = Stage(pnodes=2, recipe=RECIPE)
     stage.run_until("orchestrator tells: step_done step=2")
-    stage.world.watch.causes += 1
+    stage.world.checker.causes += 1
     stage.world.network.cut(stage.pnodes[0], stage.pnodes[1])
     stage.run_to_end()
     assert stage.client.ended == "finished"
@@ -126,7 +126,7 @@ def test_a_pnode_whose_uploads_are_refused_is_left_out_and_the_session_says_so()
     stage.pnodes[0].misbehave = MISLABELLED
     stage.run_to_end()
     assert stage.client.ended == "finished"
-    assert stage.world.watch.wrong == 0
+    assert stage.world.checker.wrong == 0
     first, second = placements(stage)
     assert ("pnode-1" in first, "pnode-1" in second) == (True, False)
     assert [line for line in stage.lines if line.startswith("orchestrator tells: pnode_lost")]
@@ -258,7 +258,7 @@ def test_a_session_returns_to_hosts_that_were_cut_off_from_each_other_when_it_lo
     stage = Stage(pnodes=3, recipe=Recipe(steps=400, batch_size=1, microbatches=1, checkpoint_every=0))
     stage.world.planner = two_at_least
     stage.run_until("orchestrator tells: step_done step=2")
-    stage.world.watch.causes += 1
+    stage.world.checker.causes += 1
     first, second, third = stage.pnodes
     stage.world.network.cut(first, second)
     stage.run_till(lambda: len(placements(stage)) == 2, "another place")
@@ -317,7 +317,7 @@ def refusing(held_bytes: int) -> tuple[Stage, Any]:
     """A session whose only PNode has given away memory of which the orchestrator does not know, and that PNode's hosts."""
     stage = Stage(pnodes=1, recipe=RECIPE, client_at_s=2.0)
     stage.world.planner = solve
-    stage.world.watch.causes += 20  # Each refusal costs a placement.
+    stage.world.checker.causes += 20  # Each refusal costs a placement.
     stage.run_for(1.0)
     machine: Any = stage.pnodes[0].machine
     machine._hosts.serving_bytes = held_bytes

@@ -8,12 +8,12 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.dataservice.preparation import PreparedDataset
 from dcnr.devtools.sim import community
-from dcnr.devtools.sim.checkers import Checkers
-from dcnr.devtools.sim.client import Client
-from dcnr.devtools.sim.compute import Oracle, Rows
-from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.checkers import SessionChecker
+from dcnr.devtools.sim.client import TrainingClient
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Effect, Emit, Send
@@ -88,13 +88,15 @@ class Stage:
         """Everything that was sent, also what ``lines`` leaves out: sender, receiver, message."""
         self.world = World(
             seed=seed,
-            oracles=(Oracle(network, recipe, Rows(dataset=manifest.id, rows_train=manifest.rows("train", context))),),
+            oracles=(
+                Oracle(network, recipe, DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", context))),
+            ),
             limits=self.limits,
             planner=halves,
             columns={column.name: (column.shape, column.dtype) for column in manifest.columns_for(context)},
             latency_us=(1_000, 1_000),
             store_delay_us=(2_000, 2_000),
-            store_habits=Habits(),
+            store_quirks=StoreQuirks(),
             compute_us=(round(1e6 * compute_s), round(1e6 * compute_s)),
             disks_fail=False,
         )
@@ -114,7 +116,7 @@ class Stage:
         if self.in_community:
             self.world.store.objects |= community.members(pnode.peer for pnode in self.pnodes)
             self.world.store.objects |= community.certificates(pnode.peer for pnode in self.pnodes[:certified])
-        self.client = Client(
+        self.client = TrainingClient(
             self.world,
             self.orchestrators,
             canonical_json(network.definition),
@@ -126,7 +128,7 @@ class Stage:
             self.world.at_us(1_000 * number, lambda process=process: self.start(process))  # type: ignore[misc]
         self.world.at_us(round(1e6 * client_at_s), self.client.start)
 
-    def _process(self, name: str, address: str, number: int, build: Callable[[Start], Any]) -> Process:
+    def _process(self, name: str, address: str, number: int, build: Callable[[StartArguments], Any]) -> Process:
         process = Process(
             name=name,
             role=name.partition("-")[0],
@@ -149,7 +151,7 @@ class Stage:
         self.world.add(process)
         return process
 
-    def _orchestrator(self, start: Start) -> OrchestratorMachine:
+    def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         return OrchestratorMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -157,11 +159,11 @@ class Stage:
             secret=start.secret,
             limits=self.limits,
             seed=start.seed,
-            on_phase=self.world.watch.phase,
+            on_phase=self.world.checker.phase,
             **(community.orchestrator(start) if self.in_community else {}),
         )
 
-    def _pnode(self, start: Start) -> PNodeMachine:
+    def _pnode(self, start: StartArguments) -> PNodeMachine:
         return PNodeMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -174,9 +176,9 @@ class Stage:
         )
 
     @property
-    def checkers(self) -> Checkers:
+    def checkers(self) -> SessionChecker:
         """Those of its only session."""
-        return self.world.watch.sessions[0]
+        return self.world.checker.sessions[0]
 
     @property
     def session(self) -> SessionId:
@@ -193,13 +195,13 @@ class Stage:
 
     def kill(self, process: Process) -> None:
         self.lines.append(f"{process.name} is killed")
-        self.world.watch.causes += 1
+        self.world.checker.causes += 1
         self.world.stop(process, "killed")
 
     def leave(self, process: Process) -> None:
         """It gets SIGTERM."""
         self.lines.append(f"{process.name} is told to end")
-        self.world.watch.causes += 1
+        self.world.checker.causes += 1
         self.world.shutdown(process, "SIGTERM")
 
     def store_away(self, away: bool = True) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from dcnr.devtools.sim.scenario import Fault, Scenario, contributed
+from dcnr.devtools.sim.scenario import Scenario, ScenarioFault, data_parallel
 from dcnr.model.templates import mlp
 
 Occasion = Callable[[Scenario], Scenario]
@@ -21,13 +21,15 @@ def any_seed(plan: Scenario) -> Scenario:
     return replace(plan, limits=replace(plan.limits, transfer_timeout_s=20.0, recover_wait_s=5.0), questions=0)
 
 
-def fault(kind: str, trigger: str, when: int, **changes: Any) -> Fault:
+def fault(kind: str, trigger: str, when: int, **changes: Any) -> ScenarioFault:
     """At an orchestrator, it strikes the owner."""
-    usual = Fault(kind=kind, trigger=trigger, when=when, delay_us=0, first=0, second=1, duration_us=100_000, coin=False)
+    usual = ScenarioFault(
+        kind=kind, trigger=trigger, when=when, delay_us=0, first=0, second=1, duration_us=100_000, coin=False
+    )
     return replace(usual, **changes)
 
 
-def calm(plan: Scenario, *faults: Fault, pnodes: int = 3, orchestrators: int = 1, **changes: Any) -> Scenario:
+def calm(plan: Scenario, *faults: ScenarioFault, pnodes: int = 3, orchestrators: int = 1, **changes: Any) -> Scenario:
     """One session on equal PNodes with plenty of memory, where nothing else goes wrong."""
     plan = replace(
         any_seed(plan),
@@ -147,7 +149,7 @@ def last_commit_is_damaged(plan: Scenario) -> Scenario:
         fault("crash", "entry", 3, first=plan.recipe.seed, duration_us=8 * SECOND_US),
         recipe=_recipe(plan, 3),
         compute_us=QUICK_US,
-        store_habits=replace(plan.store_habits, failure_share=0.4),
+        store_quirks=replace(plan.store_quirks, failure_share=0.4),
     )
 
 
@@ -158,7 +160,7 @@ def many_states_in_a_flaky_store(plan: Scenario) -> Scenario:
         context=0,
         recipe=_recipe(plan, 2, eval_top_k=0, columns=()),
         compute_us=QUICK_US,
-        store_habits=replace(plan.store_habits, failure_share=0.3),
+        store_quirks=replace(plan.store_quirks, failure_share=0.3),
     )
 
 
@@ -250,7 +252,7 @@ def lists_are_late(plan: Scenario) -> Scenario:
         fault("orchestrator", "time", SECOND_US + plan.recipe.seed % 8 * 100_000, duration_us=5 * SECOND_US),
         orchestrators=2,
         latency_us=(200_000, 400_000),
-        store_habits=replace(plan.store_habits, list_lag_us=4 * SECOND_US),
+        store_quirks=replace(plan.store_quirks, list_lag_us=4 * SECOND_US),
     )
 
 
@@ -274,11 +276,11 @@ def clocks_differ(plan: Scenario) -> Scenario:
     )
 
 
-def contributing(plan: Scenario, *faults: Fault, pnodes: int = 6, **changes: Any) -> Scenario:
+def contributing(plan: Scenario, *faults: ScenarioFault, pnodes: int = 6, **changes: Any) -> Scenario:
     """A session with contributors and a small model, whose sums go through trees of adders."""
     recipe = replace(plan.recipe, steps=4, microbatches=3, batch_size=3, checkpoint_every=0, eval_every=0)
     plan = calm(plan, *faults, pnodes=pnodes, definition=mlp(4, [4], 4).definition(), context=0, released=False)
-    plan = contributed(replace(plan, recipe=replace(recipe, eval_top_k=0, columns=()), **changes))
+    plan = data_parallel(replace(plan, recipe=replace(recipe, eval_top_k=0, columns=()), **changes))
     limits = replace(plan.limits, shard_values=16, direct_senders_most=0, reducer_fan_in=3, summing_patience_s=NEVER_S)
     return replace(plan, limits=limits)
 

@@ -47,7 +47,7 @@ class Town(Stage):
         question = m.Ask(serving=replica.serving, token="", prompt=PROMPT, max_tokens=6, sampling=m.Sampling(seed=7))
         text = [*PROMPT]
         for place in range(6):
-            text.append(replicas.drawn("words", text, 7) + (place == wrong))
+            text.append(replicas.next_token("words", text, 7) + (place == wrong))
         return replicas.receipt(pnode, question, text[len(PROMPT) :])
 
     def audited(self, answer: ResponseReceipt) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dcnr.config import LIMITS
-from dcnr.devtools.sim.bandwidth import Line, Lines, Transfer, fair_shares
+from dcnr.devtools.sim.bandwidth import Bandwidth, ObjectTransfer, SharedBandwidth, fair_shares
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.machine import Event
@@ -17,20 +17,20 @@ class Homes(Timeline):
 
     def __init__(self) -> None:
         super().__init__(0, LIMITS, trace=False)
-        self.net = Lines(self, pause_us=1)
+        self.net = SharedBandwidth(self, pause_us=1)
         self.ends: dict[str, tuple[float, bool]] = {}
         for name in "abcd":
-            self.net.connect(name, Line(up_bytes_per_s=100, down_bytes_per_s=200))
+            self.net.connect(name, Bandwidth(up_bytes_per_s=100, down_bytes_per_s=200))
 
     def deliver(self, process: Process, event: Event) -> None:
         raise AssertionError
 
-    def send(self, way: str, size_bytes: int) -> Transfer:
+    def send(self, way: str, size_bytes: int) -> ObjectTransfer:
         def then(arrived: bool) -> None:
             assert way not in self.ends
             self.ends[way] = round(self.now_us / 1e6, 3), arrived
 
-        transfer = Transfer(source=way[0], sink=way[1], size_bytes=size_bytes, then=then)
+        transfer = ObjectTransfer(source=way[0], sink=way[1], size_bytes=size_bytes, then=then)
         self.net.begin(transfer)
         return transfer
 

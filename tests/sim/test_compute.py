@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from dcnr.devtools.sim.compute import Oracle, Rows, rows_digest
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle, rows_digest
 from dcnr.devtools.sim.run import dataset
 from dcnr.devtools.sim.scenario import scenario
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import VNodeId
@@ -32,7 +32,7 @@ class _Split:
         network = analyse(plan.definition)
         self.network: Network = reading(network, self.recipe.columns)
         manifest = dataset(plan.context)
-        self.rows = Rows(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
+        self.rows = DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
         self.oracle = Oracle(network, self.recipe, self.rows)
         draw = random.Random(seed)
         placement = {}
@@ -41,7 +41,7 @@ class _Split:
             for group in unit:
                 placement.update(dict.fromkeys(self.network.groups[group].vnodes, host))
         self.segments = self.network.segments(placement)
-        self.table = Table()
+        self.table = HandleTable()
         self.executor = Executor(self.table, (self.oracle,))
         self.states = {
             v: self.executor.execute(
@@ -157,7 +157,7 @@ def test_a_wrong_scale_is_found() -> None:
 
 
 def test_a_handle_released_twice_is_found() -> None:
-    table = Table()
+    table = HandleTable()
     handle = table.put("x", "test", 1)
     table.release(handle)
     with pytest.raises(Violation, match="BoundedConserved"):

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from dcnr.devtools.sim import run_seed
-from dcnr.devtools.sim.checkers import Watch
+from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
 from dcnr.devtools.sim.scenario import Scenario
-from dcnr.devtools.sim.worker import ComputeError, Executor
+from dcnr.devtools.sim.worker import Executor, KernelError
 from dcnr.ids import AUDIT, SessionId
 from dcnr.machine import Effect, Event, Instant, Received, Send
 from dcnr.orchestrator.effects import Effects
@@ -75,7 +75,7 @@ def test_a_pnode_that_always_fails_cannot_end_a_session(monkeypatch: pytest.Monk
     def fail(executor: MisbehavingExecutor, task: Task) -> Any:
         if isinstance(task, Forward) and task.training:
             failed.append(task.step)
-            raise ComputeError("no memory")
+            raise KernelError("no memory")
         return Executor.execute(executor, task)
 
     monkeypatch.setattr(MisbehavingExecutor, "execute", fail)
@@ -167,7 +167,7 @@ def test_nonsense_in_receipts_stops_no_session(monkeypatch: pytest.MonkeyPatch, 
         make(receipts, host, partial(lie, sign) if lies else sign)
 
     monkeypatch.setattr(Receipts, "__init__", made)
-    monkeypatch.setattr(Watch, "_quarantined", lambda watch, peer, reason: quarantined.add(peer))
+    monkeypatch.setattr(WorldChecker, "_quarantined", lambda watch, peer, reason: quarantined.add(peer))
     outcome = run_seed(9, change=lambda plan: one_changed(plan, redundancy))
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
     assert quarantined <= liars
@@ -222,7 +222,7 @@ def test_false_reports_change_no_bit(monkeypatch: pytest.MonkeyPatch, kind: type
         return replace(plan, recipe=replace(plan.recipe, clip_norm=1.0, clip_scope="network"))
 
     monkeypatch.setattr(PNodeMachine, "handle", handled)
-    monkeypatch.setattr(Watch, "_quarantined", lambda watch, peer, reason: None)
+    monkeypatch.setattr(WorldChecker, "_quarantined", lambda watch, peer, reason: None)
     outcome = run_seed(9, change=clipped)
     assert liars
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dcnr.config import LIMITS
-from dcnr.devtools.sim.membership import Peer, SimulatedCommunity
-from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
+from dcnr.devtools.sim.membership import GossipPeer, SimulatedCommunity
+from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey, verify
@@ -91,7 +91,7 @@ def test_the_community_survives_its_bootstrap_nodes_and_every_restart() -> None:
     assert neighbourhood(community.living()[0]) == {peer.id for peer in community.living() if not peer.orchestrates}
 
 
-def neighbourhood(peer: Peer) -> set[PeerId]:
+def neighbourhood(peer: GossipPeer) -> set[PeerId]:
     """The PNodes that can be reached over links between PNodes."""
     found, new = set(), [peer]
     while new:
@@ -138,4 +138,4 @@ MESSAGES = (
 
 @given(MESSAGES)
 def test_the_simulator_knows_the_size_of_messages(message: m.Message) -> None:
-    assert line_bytes(message) == len(control_frame(message)) + FRAMING_BYTES
+    assert wire_bytes(message) == len(control_frame(message)) + FRAMING_BYTES

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle
 from dcnr.devtools.sim.data_parallel import ModelExecutor
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
@@ -23,8 +23,8 @@ class Step:
     """Step 1 with a sum of each microbatch."""
 
     def __init__(self, slices):
-        self.slices, self.table, self.home = slices, Table(), {}
-        self.oracle = Oracle(analyse(mlp()), RECIPE, Rows(dataset=dataset(0).id, rows_train=10))
+        self.slices, self.table, self.home = slices, HandleTable(), {}
+        self.oracle = Oracle(analyse(mlp()), RECIPE, DatasetInfo(dataset=dataset(0).id, rows_train=10))
         self.run, _ = self.open(updates=True)
         self.sums = []
         for number in range(3):

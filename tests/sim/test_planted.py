@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.devtools.sim import Outcome, run_seed
+from dcnr.devtools.sim import SeedResult, run_seed
 from tests.sim.occasions import Occasion
 from tests.sim.planted import PLANTED, Planted
 
@@ -33,7 +33,7 @@ def is_sound(seed: int, occasion: Occasion) -> bool:
     return run_seed(seed, change=occasion).ok
 
 
-def finds(planted: Planted, seeds: Iterable[int]) -> Outcome | None:
+def finds(planted: Planted, seeds: Iterable[int]) -> SeedResult | None:
     """The first violation by a seed that has none without the bug."""
     for seed in seeds:
         outcome = run_seed(seed, patches=(planted.patch,), change=planted.occasion)

@@ -14,7 +14,7 @@ from dcnr.devtools.bench.trust import LIARS, calm
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.scenario import Fault, Scenario
+from dcnr.devtools.sim.scenario import Scenario, ScenarioFault
 from dcnr.ids import AUDIT, PeerId, Sha256
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST
 from dcnr.orchestrator.placement.problem import Placement, Problem
@@ -39,7 +39,7 @@ def test_states_stay_until_the_steps_after_them_were_audited() -> None:
 def moved_to_liars(plan: Scenario) -> Scenario:
     """An honest PNode hosts everything until it is drained. Then two that collude take over, while the only trusted one still audits earlier
     steps. Its speed tells each PNode from the others."""
-    drained = Fault(
+    drained = ScenarioFault(
         kind="drain",
         trigger="step",
         when=23,

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.devtools.sim.bandwidth import Line
-from dcnr.devtools.sim.scale import Crowd, Setting
+from dcnr.devtools.sim.bandwidth import Bandwidth
+from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.devtools.sim.violation import Violation
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.placement.data_parallel import step_estimator
@@ -17,16 +17,16 @@ from dcnr.session.recipe import Recipe
 PATIENCE_S = 600.0
 
 
-def setting(pnodes: int) -> Setting:
+def setting(pnodes: int) -> ScaleSetting:
     """A model of six slices, whose exchange takes about as long as its microbatches."""
-    return Setting(
+    return ScaleSetting(
         definition=gpt(layers=1, dim=256, heads=2, vocab=20_000, context=64).definition(),
         context=64,
         recipe=Recipe(steps=100, batch_size=8 * pnodes, microbatches=8 * pnodes, gradient_bits=8, checkpoint_every=0),
         gflops=(10.0,) * pnodes,
-        line=Line(up_bytes_per_s=1e6, down_bytes_per_s=5e6),
+        line=Bandwidth(up_bytes_per_s=1e6, down_bytes_per_s=5e6),
         latency_us=(10_000, 50_000),
-        rarer=4,
+        heartbeat_factor=4,
     )
 
 
@@ -35,7 +35,7 @@ def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None
     chosen = setting(pnodes)
     sharing = step_estimator(chosen.problem(), 8)
     assert sharing is not None
-    planned, found = sharing.step_with(pnodes, 8 * pnodes), Crowd(chosen, seed=0).measure(2, PATIENCE_S)
+    planned, found = sharing.step_with(pnodes, 8 * pnodes), ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
     assert planned.exchange_s > planned.step_s / 3
     assert sum(found.step_s) / 2 == pytest.approx(planned.step_s, rel=0.25)
     assert sum(found.phases_s.values()) == pytest.approx(sum(found.step_s) / 2, rel=0.05)
@@ -45,13 +45,16 @@ def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None
 def test_with_a_delay_a_step_is_computed_while_the_one_before_is_exchanged() -> None:
     chosen = setting(6)
     chosen = replace(chosen, recipe=replace(chosen.recipe, delay=1))
-    planned, found = step_estimator(chosen.problem(), 8).step_with(6, 48), Crowd(chosen, seed=0).measure(4, PATIENCE_S)
+    planned, found = (
+        step_estimator(chosen.problem(), 8).step_with(6, 48),
+        ScaleWorld(chosen, seed=0).measure(4, PATIENCE_S),
+    )
     assert 0.9 * planned.delayed_s < sum(found.step_s) / 4 < 0.85 * planned.step_s
 
 
 def test_pnodes_that_leave_are_replaced_by_some_that_get_the_weights() -> None:
     chosen = replace(setting(4), stay_s=100.0)
-    found = Crowd(chosen, seed=0).measure(10, PATIENCE_S)
+    found = ScaleWorld(chosen, seed=0).measure(10, PATIENCE_S)
     assert found.lost > 0
     assert found.sent_bytes["weights"] > 0
 
@@ -61,8 +64,8 @@ def test_steps_that_take_longer_than_a_token_is_valid_are_committed(monkeypatch:
     emit = Owner.emit
     monkeypatch.setattr(Owner, "emit", lambda owner, event: (kinds.append(type(event).__name__), emit(owner, event)))
     chosen = setting(1)
-    chosen = replace(chosen, gflops=(0.02,), rarer=20, recipe=replace(chosen.recipe, checkpoint_every=1))
-    found = Crowd(chosen, seed=0).measure(2, 10 * PATIENCE_S)
+    chosen = replace(chosen, gflops=(0.02,), heartbeat_factor=20, recipe=replace(chosen.recipe, checkpoint_every=1))
+    found = ScaleWorld(chosen, seed=0).measure(2, 10 * PATIENCE_S)
     assert min(found.step_s) > chosen.limits.token_ttl_s
     assert "CheckpointCommitted" in kinds
     assert "CheckpointAbandoned" not in kinds
@@ -70,4 +73,4 @@ def test_steps_that_take_longer_than_a_token_is_valid_are_committed(monkeypatch:
 
 def test_a_step_that_takes_too_long_is_reported() -> None:
     with pytest.raises(Violation, match="step 1 is not done after 11 virtual seconds"):
-        Crowd(setting(2), seed=0).measure(1, 11.0)
+        ScaleWorld(setting(2), seed=0).measure(1, 11.0)

@@ -10,7 +10,7 @@ from functools import cache
 
 import pytest
 
-from dcnr.devtools.sim import Outcome, run, run_seed
+from dcnr.devtools.sim import SeedResult, run, run_seed
 from dcnr.devtools.sim.scenario import scenario
 from tests.sim.occasions import undisturbed
 
@@ -28,7 +28,7 @@ for outcome in run(range(int(sys.argv[1]))):
 
 
 @cache
-def outcomes(first: int) -> tuple[Outcome, ...]:
+def outcomes(first: int) -> tuple[SeedResult, ...]:
     return tuple(run(range(first, first + CHUNK)))
 
 

@@ -9,7 +9,7 @@ from dcnr.cli.main import app
 from dcnr.devtools import sim
 from dcnr.devtools.sim import Only, run_seed, shrink
 from dcnr.devtools.sim.scenario import scenario
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.errors import UsageError
 from tests.sim.planted import PLANTED
 
@@ -34,7 +34,7 @@ def test_a_bug_that_shows_without_any_fault_is_shrunk_to_none() -> None:
     shrunk = shrink(failed, patches)
     part = shrunk.outcome.only.of(scenario(failed.seed))
     assert shrunk.faults == part.faults == part.breaks_us == part.clocks_ppm == ()
-    assert part.store_habits == Habits()
+    assert part.store_quirks == StoreQuirks()
     assert (part.pnodes, part.orchestrators, part.recipe.steps) == (1, 1, 1)
 
 

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.store import Habits, Store
+from dcnr.devtools.sim.store import Store, StoreQuirks
 from dcnr.devtools.sim.world import World
 from dcnr.errors import AlreadyExists, NotFound
 from dcnr.ids import Sha256
@@ -60,7 +60,7 @@ class TwinStore:
     def __init__(self, seed: int) -> None:
         self._world = Virtual(seed)
         self._owner = cast(Process, self._world)
-        self._twin = Store(cast(World, self._world), (1, 50_000), Habits())
+        self._twin = Store(cast(World, self._world), (1, 50_000), StoreQuirks())
 
     async def _answered(self, call: Callable[[Callable[[Any], None]], None]) -> Any:
         answers: list[Any] = []
@@ -101,7 +101,7 @@ class TwinStore:
         return list(self._twin.listed(prefix))
 
 
-def _creates(habits: Habits, *bodies: bytes) -> tuple[Virtual, Store, list[Any]]:
+def _creates(habits: StoreQuirks, *bodies: bytes) -> tuple[Virtual, Store, list[Any]]:
     """One key, created with each body in turn by a caller that dies at once; and their answers."""
     world = Virtual(1)
     twin = Store(cast(World, world), (1, 10), habits)
@@ -113,7 +113,7 @@ def _creates(habits: Habits, *bodies: bytes) -> tuple[Virtual, Store, list[Any]]
 
 
 def test_a_ghost_lands_although_its_caller_heard_of_a_failure_and_died() -> None:
-    world, twin, answers = _creates(Habits(ghost_share=1.0, ghost_us=1_000_000), b"first")
+    world, twin, answers = _creates(StoreQuirks(ghost_share=1.0, ghost_us=1_000_000), b"first")
     while not answers:
         world.step()
     assert answers == ["the store did not answer"]
@@ -128,7 +128,7 @@ def test_a_ghost_overwrites_nothing_and_a_retry_finds_its_own_bytes() -> None:
     for seed in range(60):
         world = Virtual(seed)
         owner = cast(Process, world)
-        twin = Store(cast(World, world), (1, 10), Habits(ghost_share=0.5, ghost_us=20), seed)
+        twin = Store(cast(World, world), (1, 10), StoreQuirks(ghost_share=0.5, ghost_us=20), seed)
         answers: list[Any] = []
         for number, body in enumerate((b"own", b"own", b"other"), start=1):
             twin.create(owner, "k", body, answers.append)
@@ -145,7 +145,7 @@ def test_a_ghost_overwrites_nothing_and_a_retry_finds_its_own_bytes() -> None:
 
 
 def test_a_store_that_takes_no_writes_is_read_and_nothing_lands_late() -> None:
-    world, twin, answers = _creates(Habits(), b"first")
+    world, twin, answers = _creates(StoreQuirks(), b"first")
     world.life -= 1
     world.settle()
     twin.read_only = True
@@ -162,7 +162,7 @@ def test_a_store_that_takes_no_writes_is_read_and_nothing_lands_late() -> None:
 
 
 def test_a_process_that_is_cut_from_the_store_is_the_only_one() -> None:
-    world, twin, _ = _creates(Habits(), b"first")
+    world, twin, _ = _creates(StoreQuirks(), b"first")
     world.settle()
     twin.objects["k"] = b"first"
     twin.cut_from.add("caller")
@@ -177,7 +177,7 @@ def test_a_process_that_is_cut_from_the_store_is_the_only_one() -> None:
 def test_lists_lag_behind_creates_and_deletions_for_a_while_and_reads_do_not() -> None:
     shown = set()
     for _ in range(2):
-        world, twin, _ = _creates(Habits(list_lag_us=1_000), b"first")
+        world, twin, _ = _creates(StoreQuirks(list_lag_us=1_000), b"first")
         world.life -= 1
         world.settle()
         assert twin.objects == {"k": b"first"}

@@ -11,8 +11,8 @@ import pytest
 from dcnr.config import Limits
 from dcnr.devtools.sim import Only, Patch, run_seed
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.scenario import Fault, scenario
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.scenario import ScenarioFault, scenario
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.world import World
 from dcnr.machine import HUNG, ComputeFailed
 from dcnr.model.templates import mlp
@@ -35,7 +35,7 @@ PLAN = replace(
     memory_share=0.0,
     latency_us=(100, 2_000),
     store_delay_us=(200, 2_000),
-    store_habits=Habits(),
+    store_quirks=StoreQuirks(),
     compute_us=(100_000, 100_000),
     keep_us=(500, 2_000),
     not_finite=False,
@@ -56,8 +56,8 @@ HOST, TWIN = 0, 1
 
 def fault(
     kind: str, step: int, pnode: int = 0, *, other: int = 0, lasts_s: float = 10.0, delay_s: float = 0.0
-) -> Fault:
-    return Fault(
+) -> ScenarioFault:
+    return ScenarioFault(
         kind=kind,
         trigger="step",
         when=step,
@@ -78,7 +78,7 @@ class Seen:
     def of(self, kind: str) -> list[dict[str, Any]]:
         return [data for each, data in self.events if each == kind]
 
-    def run(self, *faults: Fault, steps: int = 6, **changes: Any) -> None:
+    def run(self, *faults: ScenarioFault, steps: int = 6, **changes: Any) -> None:
         """The session finishes without a rollback."""
         plan = replace(PLAN, recipe=replace(PLAN.recipe, steps=steps), faults=faults, **changes)
         outcome = run_seed(SEED, change=lambda _: plan)
@@ -176,8 +176,8 @@ def test_a_worker_process_that_hangs_is_reported_and_does_not_fail_the_session(
         last = [each for each in world.processes if each.role == "pnode"][-1]
         if process is last and hangs and isinstance(what, tasks.Open):
             failed = ComputeFailed(task=task, reason=hangs.pop(0))
-            world.watch.causes += 1
-            world.calm.trouble()
+            world.checker.causes += 1
+            world.liveness.disturb()
             world.after(6_000_000, lambda: world.deliver(process, failed), process)
         else:
             finish(world, process, task, what)

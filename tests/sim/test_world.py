@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from dcnr.config import Limits
-from dcnr.devtools.sim.compute import Oracle, Rows
-from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.ids import Incarnation, PeerId
@@ -46,7 +46,7 @@ Script = Callable[["Scripted", Event], list[Effect]]
 class Scripted:
     """A machine that answers each event with what its script says, and remembers what it saw."""
 
-    def __init__(self, start: Start, script: Script) -> None:
+    def __init__(self, start: StartArguments, script: Script) -> None:
         self.start = start
         self.script = script
         self.seen: list[Event] = []
@@ -108,13 +108,13 @@ def a_world(seed: int, failure_share: float = 0.0) -> World:
     network = analyse(mlp(4, [4], 4).definition())
     return World(
         seed=seed,
-        oracles=(Oracle(network, Recipe(steps=1), Rows(dataset=dataset(0).id, rows_train=10)),),
+        oracles=(Oracle(network, Recipe(steps=1), DatasetInfo(dataset=dataset(0).id, rows_train=10)),),
         limits=Limits(),
         planner=lambda problem: problem,
         columns={},
         latency_us=(1_000, 30_000),
         store_delay_us=(1_000, 10_000),
-        store_habits=Habits(failure_share=failure_share),
+        store_quirks=StoreQuirks(failure_share=failure_share),
         compute_us=(1, 2),
     )
 

@@ -118,7 +118,7 @@ def main() -> None:
     for line in sys.stdin:
         request = json.loads(line)
         tokens = torch.randint(config.vocab_size, (request["batch"], CONTEXT))
-        found = []
+        speeds = []
         for step in range(request["dropped"] + request["measured"]):
             started = time.perf_counter()
             model(input_ids=tokens, labels=tokens).loss.backward()
@@ -126,8 +126,8 @@ def main() -> None:
             optimizer.step()
             optimizer.zero_grad()
             if step >= request["dropped"]:
-                found.append(tokens.numel() / (time.perf_counter() - started))
-        sys.stdout.write(json.dumps(found) + "\n")
+                speeds.append(tokens.numel() / (time.perf_counter() - started))
+        sys.stdout.write(json.dumps(speeds) + "\n")
         sys.stdout.flush()
 
 

@@ -62,11 +62,11 @@ def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
 
 def source_words(vocabulary: int) -> list[int]:
     """The top folder of Python's library, as the numbers of its words. All rare words have the same number."""
-    found: list[str] = []
+    words: list[str] = []
     for path in sorted(Path(sysconfig.get_paths()["stdlib"]).glob("*.py")):
-        found += re.findall(r"\w+|[^\w\s]|\n", path.read_text(encoding="utf-8", errors="replace"))
-    numbers = {word: number for number, (word, _) in enumerate(Counter(found).most_common(vocabulary - 1))}
-    return [numbers.get(word, vocabulary - 1) for word in found]
+        words += re.findall(r"\w+|[^\w\s]|\n", path.read_text(encoding="utf-8", errors="replace"))
+    numbers = {word: number for number, (word, _) in enumerate(Counter(words).most_common(vocabulary - 1))}
+    return [numbers.get(word, vocabulary - 1) for word in words]
 
 
 def train(
@@ -111,11 +111,11 @@ def train(
         ),
         {name: column[VALIDATION_ROWS:] for name, column in columns.items()},
     )
-    found = []
+    losses = []
     for count in (steps // 2, steps - steps // 2):
         trainer.run(count)
-        found.append(trainer.loss({name: column[:VALIDATION_ROWS] for name, column in columns.items()}))
-    return found
+        losses.append(trainer.loss({name: column[:VALIDATION_ROWS] for name, column in columns.items()}))
+    return losses
 
 
 def main() -> None:

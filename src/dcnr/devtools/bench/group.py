@@ -90,18 +90,18 @@ def _train(
         gradient_bits=8,
         checkpoint_every=0,
     )
-    found, before = [], time.monotonic()
+    speeds, before = [], time.monotonic()
     for event in run:
         if isinstance(event, StepDone):
             now = time.monotonic()
             if event.step > 1:
-                found.append(round(event.tokens / (now - before), 1))
+                speeds.append(round(event.tokens / (now - before), 1))
             before = now
-            _look(peaks)
-    return found
+            _update_peaks(peaks)
+    return speeds
 
 
-def _look(peaks: dict[str, int]) -> None:
+def _update_peaks(peaks: dict[str, int]) -> None:
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.Error):
             line = " ".join(process.cmdline()).strip()

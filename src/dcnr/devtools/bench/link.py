@@ -77,7 +77,7 @@ def parse_rate(text: str) -> float:
     return float(number) * factor
 
 
-class Peer:
+class LinkEnd:
     """A hub of links, and the events that it reports."""
 
     def __init__(self, name: str, http_proxy: str = "", security: Security | None = None) -> None:
@@ -88,7 +88,7 @@ class Peer:
         self.table = CountedTable(NumpyBackend())
         self.linked = asyncio.Event()
         self.tensors: asyncio.Queue[TensorFrame | str] = asyncio.Queue()
-        self.heard: asyncio.Queue[int] = asyncio.Queue()
+        self.heartbeats: asyncio.Queue[int] = asyncio.Queue()
         incarnation = Incarnation(boot=1, nonce=name)
         descriptor = Descriptor(
             peer=self.peer,
@@ -118,7 +118,7 @@ class Peer:
             self.table.release(message.tensor.handle)
             self.tensors.put_nowait(message)
         elif isinstance(message, Heartbeat):
-            self.heard.put_nowait(message.sequence)
+            self.heartbeats.put_nowait(message.sequence)
 
     def check_frame(self, peer: PeerId, frame: TensorFrame) -> str | None:
         return None
@@ -127,7 +127,7 @@ class Peer:
 async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tuple[float, float]]:
     from dcnr.transport.grpc.server import serve
 
-    sender, receiver = Peer("a", http_proxy), Peer("b")
+    sender, receiver = LinkEnd("a", http_proxy), LinkEnd("b")
     server = await serve("127.0.0.1:0", receiver.hub, None, None)
     try:
         sender.hub.dial(receiver.peer, (server.address,))
@@ -140,7 +140,7 @@ async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tupl
         await receiver.hub.stop()
 
 
-async def _round(sender: Peer, receiver: Peer, value: Any, bits_per_s: float) -> tuple[float, float]:
+async def _round(sender: LinkEnd, receiver: LinkEnd, value: Any, bits_per_s: float) -> tuple[float, float]:
     """The used share of the line, and the longest wait in seconds."""
     begun = perf_counter()
     handle = sender.table.put(value)
@@ -149,17 +149,17 @@ async def _round(sender: Peer, receiver: Peer, value: Any, bits_per_s: float) ->
     arriving = asyncio.create_task(receiver.tensors.get())
     longest_s = 0.0
     while not arriving.done():
-        asked = perf_counter()
+        sent_at = perf_counter()
         sender.hub.send(receiver.peer, Heartbeat(sequence=0, memory_free_bytes=0, progress=()))
-        hearing = asyncio.create_task(receiver.heard.get())
-        await asyncio.wait({arriving, hearing}, return_when=asyncio.FIRST_COMPLETED)
-        if not hearing.done():
-            await asyncio.wait({hearing}, timeout=LIMITS.red_most_s)
-        longest_s = max(longest_s, perf_counter() - asked)
-        hearing.cancel()
+        heartbeat = asyncio.create_task(receiver.heartbeats.get())
+        await asyncio.wait({arriving, heartbeat}, return_when=asyncio.FIRST_COMPLETED)
+        if not heartbeat.done():
+            await asyncio.wait({heartbeat}, timeout=LIMITS.red_most_s)
+        longest_s = max(longest_s, perf_counter() - sent_at)
+        heartbeat.cancel()
         await asyncio.wait({arriving}, timeout=LIMITS.heartbeat_interval_s)
-    if isinstance(found := arriving.result(), str):
-        raise Unreachable(f"the link broke: {found}")
+    if isinstance(result := arriving.result(), str):
+        raise Unreachable(f"the link broke: {result}")
     return 8 * value.nbytes / bits_per_s / (perf_counter() - begun), longest_s
 
 

@@ -97,7 +97,7 @@ class _Side:
 
 
 def _round(threads: int, *, mirror_first: bool) -> dict[str, float]:
-    found: dict[str, float] = defaultdict(float)
+    sample: dict[str, float] = defaultdict(float)
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
         with ExitStack() as stack:
             kinds = ("with", "without") if mirror_first else ("without", "with")
@@ -106,14 +106,14 @@ def _round(threads: int, *, mirror_first: bool) -> dict[str, float]:
                 for kind, side in sides.items():
                     cpu_s, taken_s = side.cpu_s(), side.train(last)
                     if last > DROPPED:
-                        found[f"{kind}_s"] += taken_s
-                        found[f"{kind}_cpu_s"] += side.cpu_s() - cpu_s
-            found["copied_meanwhile_bytes"] = sides["with"].copied_bytes()
+                        sample[f"{kind}_s"] += taken_s
+                        sample[f"{kind}_cpu_s"] += side.cpu_s() - cpu_s
+            sample["copied_meanwhile_bytes"] = sides["with"].copied_bytes()
             sides["with"].end()
         for place in ("mirror", "store"):
             files = Path(name, "with", place).rglob("*")
-            found[f"{place}_bytes"] = sum(file.stat().st_size for file in files if file.is_file())
-    return {key: round(value, 6) for key, value in found.items()}
+            sample[f"{place}_bytes"] = sum(file.stat().st_size for file in files if file.is_file())
+    return {key: round(value, 6) for key, value in sample.items()}
 
 
 def _mean(values: list[float]) -> dict[str, float | None]:

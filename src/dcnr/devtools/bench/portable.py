@@ -121,10 +121,10 @@ def _trained_state_sha256() -> str:
         {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
     )
     trainer.run(COMPARED_STEPS)
-    found = hashlib.sha256()
+    digest = hashlib.sha256()
     for _, state in sorted(trainer.state_objects().items()):
-        found.update(state)
-    return found.hexdigest()
+        digest.update(state)
+    return digest.hexdigest()
 
 
 if __name__ == "__main__":

@@ -65,7 +65,7 @@ CHECKPOINT_GOAL = 1.3
 SLOWDOWN_GOAL = 0.02
 
 
-class Following:
+class SessionFollower:
     """Records a session's events with their times in the background."""
 
     def __init__(self, run: Run) -> None:
@@ -74,23 +74,23 @@ class Following:
         self.committed = 0
         self.done_at: list[float] = []
         """Of the steps that came since :meth:`settle`, the last one first heard at its end."""
-        self._heard: queue.Queue[tuple[float, SessionEvent | DCNRError | None]] = queue.Queue()
+        self._events: queue.Queue[tuple[float, SessionEvent | DCNRError | None]] = queue.Queue()
         threading.Thread(target=self._follow, daemon=True).start()
 
     def _follow(self) -> None:
         try:
             for event in self.run:
-                self._heard.put((time.monotonic(), event))
-            self._heard.put((time.monotonic(), None))
+                self._events.put((time.monotonic(), event))
+            self._events.put((time.monotonic(), None))
         except DCNRError as error:
-            self._heard.put((time.monotonic(), error))
+            self._events.put((time.monotonic(), error))
         except CancelledError:
             pass
 
     def next(self, timeout_s: float = PATIENCE_S) -> tuple[float, SessionEvent] | None:
         """The next event; ``None`` if there is none. Raises :class:`ComputeError` if the session has ended."""
         try:
-            at, event = self._heard.get(timeout=timeout_s)
+            at, event = self._events.get(timeout=timeout_s)
         except queue.Empty:
             return None
         if event is None or isinstance(event, DCNRError):
@@ -104,20 +104,20 @@ class Following:
 
     def until(self, enough: Callable[[SessionEvent], bool]) -> float:
         """Time of the first event that is ``enough``. Raises :class:`ComputeError` if none arrives in time."""
-        while (heard := self.next()) is not None:
-            if enough(heard[1]):
-                return heard[0]
+        while (received := self.next()) is not None:
+            if enough(received[1]):
+                return received[0]
         raise ComputeError(f"session {self.run.id} did not continue within {PATIENCE_S:g} s after step {self.step}")
 
     def settle(self) -> None:
         """Process all events so far, and count steps from here on."""
-        while not self._heard.empty():
+        while not self._events.empty():
             self.next(0.0)
         self.done_at.clear()
 
 
 @dataclass(slots=True, kw_only=True)
-class Loss:
+class PNodeLoss:
     """Times after a killed PNode, in seconds."""
 
     regain_s: float
@@ -142,18 +142,18 @@ def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterat
         connect(local.address) as net,
     ):
         model, heavy = templates.preset(PRESET), templates.gpt(**HEAVY)
-        following = Following(start(net, model, steps=10**6))
+        follower = SessionFollower(start(net, model, steps=10**6))
         losses = []
         for number in range(samples):
             warn(f"kill {number + 1} of {samples} of a PNode")
-            losses.append(lose(local, following, OFFSETS[number % len(OFFSETS)]))
+            losses.append(kill_pnode(local, follower, OFFSETS[number % len(OFFSETS)]))
         yield from regains(losses)
         deaths = []
         for number in range(samples):
             warn(f"kill {number + 1} of {samples} of the session's orchestrator")
-            deaths.append(kill_owner(local, following))
+            deaths.append(kill_owner(local, follower))
         yield succession(deaths)
-        following.run.stop()
+        follower.run.stop()
         yield throughput(net, local, model, FULL_S if full else BRIEF_S)
         yield from checkpoints(net, heavy, store or str(Path(name) / "bare"), samples)
         yield slowdown(net, model, rounds)
@@ -191,17 +191,17 @@ def busiest(local: LocalNetwork, run: Run) -> int:
     )
 
 
-def lose(local: LocalNetwork, following: Following, offset: int) -> Loss:
+def kill_pnode(local: LocalNetwork, follower: SessionFollower, offset: int) -> PNodeLoss:
     """Kill the PNode with the most VNodes, ``offset`` steps after one that is kept; it is back when this returns."""
-    following.settle()
-    following.until(
+    follower.settle()
+    follower.until(
         lambda event: (
-            isinstance(event, StepDone) and len(following.done_at) > STEADY and event.step % CHECKPOINT_EVERY == offset
+            isinstance(event, StepDone) and len(follower.done_at) > STEADY and event.step % CHECKPOINT_EVERY == offset
         )
     )
-    step_s = median(after - before for before, after in steady(following.done_at))
-    steps_after_commit = following.step - following.committed
-    victim = busiest(local, following.run)
+    step_s = median(after - before for before, after in steady(follower.done_at))
+    steps_after_commit = follower.step - follower.committed
+    victim = busiest(local, follower.run)
     phases: dict[str, float] = {}
 
     def regained(event: SessionEvent) -> bool:
@@ -211,11 +211,11 @@ def lose(local: LocalNetwork, following: Following, offset: int) -> Loss:
 
     killed_at = time.monotonic()
     local.kill(victim)
-    following.until(regained)
+    follower.until(regained)
     # The interrupted step is reported right before the recovery.
-    before_at, regained_at = following.done_at[-2:]
+    before_at, regained_at = follower.done_at[-2:]
     local.start_pnode(victim)
-    return Loss(
+    return PNodeLoss(
         regain_s=regained_at - killed_at,
         step_s=step_s,
         idle_s=regained_at - before_at - step_s,
@@ -229,7 +229,7 @@ def steady(times: Sequence[float]) -> list[tuple[float, float]]:
     return list(zip(times[-STEADY - 1 :], times[-STEADY:], strict=False))
 
 
-def regains(losses: Sequence[Loss]) -> Iterator[dict[str, Any]]:
+def regains(losses: Sequence[PNodeLoss]) -> Iterator[dict[str, Any]]:
     step_s = median(loss.step_s for loss in losses)
     value, goal = median(loss.regain_s for loss in losses), REGAIN_GOAL_S + REGAIN_GOAL_STEPS * step_s
     parts = [
@@ -271,21 +271,21 @@ def withdrawn(entries: Sequence[Entry], done: int) -> int:
     return max((done - base for base in bases), default=0)
 
 
-def kill_owner(local: LocalNetwork, following: Following) -> tuple[float, int]:
+def kill_owner(local: LocalNetwork, follower: SessionFollower) -> tuple[float, int]:
     """Kill the session's owner: seconds until a step beyond those done before, and how many of those were withdrawn.
 
     It is back when this returns.
     """
-    following.settle()
-    following.until(lambda event: isinstance(event, StepDone) and len(following.done_at) > STEADY)
-    number, before = owner(local, following.run)
-    following.settle()
-    done = following.step
+    follower.settle()
+    follower.until(lambda event: isinstance(event, StepDone) and len(follower.done_at) > STEADY)
+    number, before = owner(local, follower.run)
+    follower.settle()
+    done = follower.step
     killed_at = time.monotonic()
     local.kill_orchestrator(number)
-    at = following.until(reached(done + 1))
+    at = follower.until(reached(done + 1))
     local.start_orchestrator(number)
-    return at - killed_at, withdrawn(owner(local, following.run)[1][len(before) :], done)
+    return at - killed_at, withdrawn(owner(local, follower.run)[1][len(before) :], done)
 
 
 def succession(deaths: Sequence[tuple[float, int]]) -> dict[str, Any]:
@@ -306,10 +306,10 @@ def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> 
     speeds: dict[str, list[float]] = {}
     for name in ("undisturbed", "killed"):
         warn(f"{for_s:g} s of training, {name}")
-        following = Following(start(net, model, steps=10**6))
-        following.until(reached(DROPPED))
-        speeds[name] = under_kills(local, following, for_s, kills=name == "killed")
-        following.run.stop()
+        follower = SessionFollower(start(net, model, steps=10**6))
+        follower.until(reached(DROPPED))
+        speeds[name] = under_kills(local, follower, for_s, kills=name == "killed")
+        follower.run.stop()
     value = sum(speeds["killed"]) / sum(speeds["undisturbed"])
     return line(
         "throughput_under_kills", value, "ratio",
@@ -319,22 +319,22 @@ def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> 
     )  # fmt: skip
 
 
-def under_kills(local: LocalNetwork, following: Following, for_s: float, *, kills: bool) -> list[float]:
+def under_kills(local: LocalNetwork, follower: SessionFollower, for_s: float, *, kills: bool) -> list[float]:
     """Tokens per second in each stretch of :data:`KILL_EVERY_S`, in whose middle the kill is."""
-    keeper = Restarter(local, warn)
+    restarter = Restarter(local, warn)
     tokens = [0] * int(for_s // KILL_EVERY_S)
     begun = time.monotonic()
     killed = 0
     while (now := time.monotonic()) < begun + len(tokens) * KILL_EVERY_S:
         if kills and killed < len(tokens) and now >= begun + (killed + 0.5) * KILL_EVERY_S:
-            local.kill(busiest(local, following.run))
+            local.kill(busiest(local, follower.run))
             killed += 1
-        keeper.poll(now)
-        heard = following.next(0.05)
-        if heard is not None and isinstance(heard[1], StepDone):
-            stretch = int((heard[0] - begun) // KILL_EVERY_S)
+        restarter.poll(now)
+        received = follower.next(0.05)
+        if received is not None and isinstance(received[1], StepDone):
+            stretch = int((received[0] - begun) // KILL_EVERY_S)
             if stretch < len(tokens):
-                tokens[stretch] += heard[1].tokens
+                tokens[stretch] += received[1].tokens
     for number, child in enumerate(local.pnodes):
         if not child.running:
             local.start_pnode(number)
@@ -395,10 +395,10 @@ def slowdown(net: Client, model: Graph, rounds: int) -> dict[str, Any]:
     for turn in range(rounds):
         for every, taken in seconds.items():
             warn(f"round {turn + 1} of {rounds}: {f'a checkpoint every {every} steps' if every else 'no checkpoints'}")
-            following = Following(start(net, model, steps=10**6, checkpoint_every=every))
-            first, last = (following.until(reached(step)) for step in (DROPPED, DROPPED + SLOWDOWN_STEPS))
+            follower = SessionFollower(start(net, model, steps=10**6, checkpoint_every=every))
+            first, last = (follower.until(reached(step)) for step in (DROPPED, DROPPED + SLOWDOWN_STEPS))
             taken.append(last - first)
-            following.run.stop()
+            follower.run.stop()
     value = 1.0 - median(seconds[0]) / median(seconds[CHECKPOINT_EVERY])
     return line(
         "slowdown_by_checkpoints", value, "ratio",

@@ -93,12 +93,12 @@ def _planned(client: Client) -> tuple[int, float]:
     written = analyse(templates.gpt(**LINE_MODEL).definition())
     candidates = (replace(as_candidate(info), link_bytes_per_s=LINE_BYTES_PER_S) for info in client.nodes())
     recipe = Recipe(steps=1, batch_size=ROWS, microbatches=1)
-    sharing = step_estimator(
+    estimator = step_estimator(
         placement_problem(written, rewritten(written, TRAINING), recipe, candidates), GRADIENT_BITS
     )
     count = MICROBATCHES
-    while sharing is not None and count <= _MICROBATCHES_MOST:
-        if (gain := sharing.step_with(1, count).step_s / sharing.step(count).step_s) >= LINE_GAIN:
+    while estimator is not None and count <= _MICROBATCHES_MOST:
+        if (gain := estimator.step_with(1, count).step_s / estimator.step(count).step_s) >= LINE_GAIN:
             return count, gain
         count *= 2
     raise NoCapacity(
@@ -149,11 +149,11 @@ def _train(
         checkpoint_every=0,
         seed=seed,
     )
-    found, before = [], time.monotonic()
+    speeds, before = [], time.monotonic()
     for event in run:
         if isinstance(event, StepDone):
             now = time.monotonic()
             if event.step > steps[0]:
-                found.append(round(event.tokens / (now - before), 1))
+                speeds.append(round(event.tokens / (now - before), 1))
             before = now
-    return found
+    return speeds

@@ -11,9 +11,9 @@ from statistics import fmean, harmonic_mean
 from typing import Any
 
 from dcnr.cli.show.output import warn
-from dcnr.devtools.sim.bandwidth import Line
+from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.cost_model import SUM, UPDATE
-from dcnr.devtools.sim.scale import Crowd, Measured, Setting
+from dcnr.devtools.sim.scale import ScaleResult, ScaleSetting, ScaleWorld
 from dcnr.model import templates
 from dcnr.orchestrator.placement.data_parallel import StepEstimate, step_estimator
 from dcnr.session.recipe import Recipe
@@ -23,17 +23,17 @@ BATCH = 512
 """Rows of a step. Each is a microbatch."""
 GRADIENT_BITS = 8
 FASTEST_GFLOPS, SPREAD = 300.0, 10.0
-HOME = Line(up_bytes_per_s=10e6 / 8, down_bytes_per_s=50e6 / 8)
+HOME = Bandwidth(up_bytes_per_s=10e6 / 8, down_bytes_per_s=50e6 / 8)
 HOME_LATENCY_US = (10_000, 50_000)
 STAY_S = 4 * 3600.0
 STEPS = {1: 1, 10: 8, 100: 6, 1000: 2}
 """Numbers of PNodes, and of the steps that are measured in a round."""
 GROWN = 10, 100
 """Numbers of PNodes that are compared with the same number of rows for each."""
-LOCAL = Line(up_bytes_per_s=1e9 / 8, down_bytes_per_s=1e9 / 8)
+LOCAL = Bandwidth(up_bytes_per_s=1e9 / 8, down_bytes_per_s=1e9 / 8)
 LOCAL_LATENCY_US = (100, 500)
 LOCAL_PNODES, LOCAL_GFLOPS, LOCAL_BATCH, LOCAL_STEPS = (2, 8), 100.0, 64, 4
-RARER = 20
+HEARTBEAT_FACTOR = 20
 PATIENCE_S = 86_400.0
 TOKENS_GOALS = 1400.0, 2500.0
 """Without and with a delay."""
@@ -46,18 +46,18 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
     for count, steps in STEPS.items():
         if count <= most:
             setting = homes(count, BATCH)
-            found = _rounds(setting, steps, 1 if count > GROWN[1] else rounds)
-            speeds[count] = _tokens_per_s(found)
-            yield from _figures(setting, found)
+            results = _rounds(setting, steps, 1 if count > GROWN[1] else rounds)
+            speeds[count] = _tokens_per_s(results)
+            yield from _figures(setting, results)
     few, many = GROWN
     if many <= most:
         setting = homes(many, BATCH)
         setting = replace(setting, recipe=replace(setting.recipe, delay=1))
         yield _speed(setting, _rounds(setting, STEPS[many], rounds))
         batch = BATCH * few // many
-        value = speeds[many] / _tokens_per_s(found := _rounds(homes(few, batch), STEPS[few], rounds))
+        value = speeds[many] / _tokens_per_s(results := _rounds(homes(few, batch), STEPS[few], rounds))
         against = f"{few} PNodes with {batch} rows a step, where {many} have {BATCH}"
-        yield _figure("growth", value, "ratio", against, found) | {"goal": GROWTH_GOAL, "holds": value >= GROWTH_GOAL}
+        yield _figure("growth", value, "ratio", against, results) | {"goal": GROWTH_GOAL, "holds": value >= GROWTH_GOAL}
     few, many = LOCAL_PNODES
     if many <= most:
         slow, fast = (_rounds(local(count), LOCAL_STEPS, 1) for count in LOCAL_PNODES)
@@ -65,7 +65,7 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
         yield _figure("eight_pnodes_of_two", _tokens_per_s(fast) / _tokens_per_s(slow), "ratio", against, fast)
 
 
-def homes(count: int, batch: int) -> Setting:
+def homes(count: int, batch: int) -> ScaleSetting:
     """A community on home lines. Speeds are evenly spread on a logarithmic scale; a single PNode is the fastest one, and stays."""
     if count == 1:
         return _setting([FASTEST_GFLOPS], batch, HOME, HOME_LATENCY_US, 0.0)
@@ -73,12 +73,14 @@ def homes(count: int, batch: int) -> Setting:
     return _setting(speeds, batch, HOME, HOME_LATENCY_US, STAY_S)
 
 
-def local(count: int) -> Setting:
+def local(count: int) -> ScaleSetting:
     return _setting([LOCAL_GFLOPS] * count, LOCAL_BATCH, LOCAL, LOCAL_LATENCY_US, 0.0)
 
 
-def _setting(gflops: Sequence[float], batch: int, line: Line, latency_us: tuple[int, int], stay_s: float) -> Setting:
-    return Setting(
+def _setting(
+    gflops: Sequence[float], batch: int, line: Bandwidth, latency_us: tuple[int, int], stay_s: float
+) -> ScaleSetting:
+    return ScaleSetting(
         definition=templates.gpt(**MODEL).definition(),
         context=MODEL["context"],
         recipe=Recipe(steps=1000, batch_size=batch, microbatches=batch, gradient_bits=GRADIENT_BITS),
@@ -86,43 +88,43 @@ def _setting(gflops: Sequence[float], batch: int, line: Line, latency_us: tuple[
         line=line,
         latency_us=latency_us,
         stay_s=stay_s,
-        rarer=RARER if line == HOME else 1,
+        heartbeat_factor=HEARTBEAT_FACTOR if line == HOME else 1,
     )
 
 
-def _rounds(setting: Setting, steps: int, rounds: int) -> list[Measured]:
-    found = []
+def _rounds(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]:
+    results = []
     for seed in range(rounds):
         warn(f"round {seed + 1} of {rounds}: simulating {len(setting.gflops)} PNodes")
         # A search for garbage in all simulated processes would count as time of the orchestrator.
         gc.disable()
         try:
-            found.append(Crowd(setting, seed, time.process_time).measure(steps, PATIENCE_S))
+            results.append(ScaleWorld(setting, seed, time.process_time).measure(steps, PATIENCE_S))
         finally:
             gc.enable()
         gc.collect()
-    return found
+    return results
 
 
-def _tokens_per_s(found: Sequence[Measured]) -> float:
-    return float(harmonic_mean([each.tokens_per_s for each in found]))
+def _tokens_per_s(results: Sequence[ScaleResult]) -> float:
+    return float(harmonic_mean([each.tokens_per_s for each in results]))
 
 
-def _planned(setting: Setting) -> StepEstimate:
+def _planned(setting: ScaleSetting) -> StepEstimate:
     """What ``dcnr plan`` predicts for all of the PNodes."""
-    sharing = step_estimator(setting.problem(), GRADIENT_BITS)
-    assert sharing is not None
-    return sharing.step_with(len(setting.gflops), setting.recipe.microbatches)
+    estimator = step_estimator(setting.problem(), GRADIENT_BITS)
+    assert estimator is not None
+    return estimator.step_with(len(setting.gflops), setting.recipe.microbatches)
 
 
-def _against(setting: Setting) -> str:
+def _against(setting: ScaleSetting) -> str:
     tokens = setting.recipe.batch_size * setting.context
     return f"{len(setting.gflops)} simulated PNodes on home lines, {tokens} tokens a step"
 
 
-def _speed(setting: Setting, found: Sequence[Measured]) -> dict[str, Any]:
-    count, planned, delay, value = len(setting.gflops), _planned(setting), setting.recipe.delay, _tokens_per_s(found)
-    figure = _figure(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", _against(setting), found)
+def _speed(setting: ScaleSetting, results: Sequence[ScaleResult]) -> dict[str, Any]:
+    count, planned, delay, value = len(setting.gflops), _planned(setting), setting.recipe.delay, _tokens_per_s(results)
+    figure = _figure(f"speed_{count}" + "_with_delay" * delay, value, "tokens/s", _against(setting), results)
     if delay:
         del figure["phases_s"]  # They overlap.
     tokens, goal = setting.recipe.batch_size * setting.context, TOKENS_GOALS[delay]
@@ -130,12 +132,12 @@ def _speed(setting: Setting, found: Sequence[Measured]) -> dict[str, Any]:
     return figure | ({"goal": goal, "holds": value >= goal} if count == GROWN[1] else {})
 
 
-def _figures(setting: Setting, found: Sequence[Measured]) -> Iterator[dict[str, Any]]:
+def _figures(setting: ScaleSetting, results: Sequence[ScaleResult]) -> Iterator[dict[str, Any]]:
     count, planned, against = len(setting.gflops), _planned(setting), _against(setting)
-    yield _speed(setting, found)
+    yield _speed(setting, results)
     if count > 1:
-        kinds = sorted({kind for each in found for kind in each.sent_bytes})
-        sent = {kind: round(fmean(each.sent_bytes.get(kind, 0.0) for each in found)) for kind in kinds}
+        kinds = sorted({kind for each in results for kind in each.sent_bytes})
+        sent = {kind: round(fmean(each.sent_bytes.get(kind, 0.0) for each in results)) for kind in kinds}
         value: float = sent.get(SUM, 0) + sent.get(UPDATE, 0)
         holds = abs(value / planned.sent_bytes - 1) <= BYTES_TOLERANCE
         figure = _figure(
@@ -143,19 +145,19 @@ def _figures(setting: Setting, found: Sequence[Measured]) -> Iterator[dict[str, 
         )
         yield figure | {"goal": planned.sent_bytes, "holds": holds, "samples": sent}
     if count >= GROWN[1]:
-        value = fmean(each.orchestrator_cores for each in found)
+        value = fmean(each.orchestrator_cores for each in results)
         figure = _figure(f"orchestrator_{count}", value, "cores", f"its state machine alone, {against}")
         yield figure | {"goal": CORES_GOAL, "holds": value < CORES_GOAL}
 
 
-def _figure(name: str, value: float, unit: str, against: str, found: Sequence[Measured] = ()) -> dict[str, Any]:
+def _figure(name: str, value: float, unit: str, against: str, results: Sequence[ScaleResult] = ()) -> dict[str, Any]:
     figure = {"bench": "scale", "figure": name, "value": round(value, 3), "unit": unit, "against": against}
-    if not found:
+    if not results:
         return figure
     return figure | {
-        "phases_s": {name: round(fmean(each.phases_s[name] for each in found), 1) for name in found[0].phases_s},
-        "start_s": round(fmean(each.start_s for each in found), 1),
-        "lost": sum(each.lost for each in found),
-        "placements": sum(each.placements for each in found),
-        "samples": [[round(seconds, 1) for seconds in each.step_s] for each in found],
+        "phases_s": {name: round(fmean(each.phases_s[name] for each in results), 1) for name in results[0].phases_s},
+        "start_s": round(fmean(each.start_s for each in results), 1),
+        "lost": sum(each.lost for each in results),
+        "placements": sum(each.placements for each in results),
+        "samples": [[round(seconds, 1) for seconds in each.step_s] for each in results],
     }

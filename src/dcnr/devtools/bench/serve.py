@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from dcnr.huggingface.decoder import DecoderSpec
 
 THREADS: Final = 2
-ANSWERS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
+DECODE_TOKENS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
 """Numbers of answers that are written at the same time, with the tokens of each in a turn. The time of the first token is not counted."""
 ENOUGH_S: Final = 20.0
 """A figure without a goal gets no further round after so much time: long turns vary less than short ones."""
@@ -94,21 +94,21 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
 def compared(model: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
     """The speeds of a model, relative to those of other programs."""
     warn(f"loading {model} in each program")
-    for found in run_child(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
-        if "left_out" in found:
-            yield {"bench": "serve", "model": model, **found}
+    for result in run_child(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
+        if "left_out" in result:
+            yield {"bench": "serve", "model": model, **result}
         else:
-            yield from figures(model, found["context"], found["answers"], found["tokens_per_s"])
+            yield from figures(model, result["context"], result["answers"], result["tokens_per_s"])
 
 
 def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[dict[str, Any]]:
     """``speeds``: tokens per second of each program, by round."""
     what = f"{count}_answers" if count else "prompt"
-    for program, found in speeds.items():
+    for program, samples in speeds.items():
         if program == OWN and len(speeds) > 1:
             continue
         goal = GOALS.get((model, context, program), {}).get(count)
-        value = median(own / other for own, other in zip(speeds[OWN], found, strict=True))
+        value = median(own / other for own, other in zip(speeds[OWN], samples, strict=True))
         yield {
             "bench": "serve",
             "figure": f"{model}_{context}_{what}",
@@ -121,28 +121,28 @@ def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[
         }
 
 
-class Program(Protocol):
+class Engine(Protocol):
     """What is measured."""
 
-    def read(self, text: list[int]) -> None:
+    def prefill(self, text: list[int]) -> None:
         """Compute a prompt as a new one, up to the next token."""
 
-    def write(self, text: list[int], count: int) -> list[float]:
-        """Continue the prompt that was read last ``count`` times at once. Returns when each step had ended (:data:`ANSWERS`)."""
+    def decode(self, text: list[int], count: int) -> list[float]:
+        """Continue the prompt that was read last ``count`` times at once. Returns when each step had ended (:data:`DECODE_TOKENS`)."""
 
 
 def turns(
-    model: str, programs: Mapping[str, Program], contexts: Sequence[int], rounds: int, vocabulary: int
+    model: str, programs: Mapping[str, Engine], contexts: Sequence[int], rounds: int, vocabulary: int
 ) -> Iterator[dict[str, Any]]:
     """The tokens per second of all programs, which alternate. All answers continue the prompt of the last round."""
     draw = random.Random(0)
     text = draw.choices(range(vocabulary), k=min(WARM_UP, *contexts))
     for program in programs.values():
-        program.read(text)
-        program.write(text, max(ANSWERS))
+        program.prefill(text)
+        program.decode(text, max(DECODE_TOKENS))
     for context in contexts:
         has_goals = any(goal[:2] == (model, context) for goal in GOALS)
-        for count in (0, *ANSWERS):
+        for count in (0, *DECODE_TOKENS):
             speeds: dict[str, list[float]] = {name: [] for name in programs}
             begun = time.perf_counter()
             for _ in range(rounds):
@@ -155,17 +155,17 @@ def turns(
             yield {"context": context, "answers": count, "tokens_per_s": speeds}
 
 
-def _speed(program: Program, text: list[int], count: int) -> float:
+def _speed(program: Engine, text: list[int], count: int) -> float:
     """Tokens per second of ``count`` answers together; 0 = of the prompt."""
     if count:
-        ends = program.write(text, count)
+        ends = program.decode(text, count)
         return count * (len(ends) - 1) / (ends[-1] - ends[0])
     started = time.perf_counter()
-    program.read(text)
+    program.prefill(text)
     return len(text) / (time.perf_counter() - started)
 
 
-class Own:
+class DcnrEngine:
     """The decoder of a PNode."""
 
     def __init__(self, model: DecoderSpec, context: int) -> None:
@@ -187,29 +187,29 @@ class Own:
             for vnode, info in network.vnodes.items()
             for spec in info.parameters
         }
-        self._decoder = decoder.Decoder(network, weights, slots=max(ANSWERS))
+        self._decoder = decoder.Decoder(network, weights, slots=max(DECODE_TOKENS))
 
-    def read(self, text: list[int]) -> None:
-        for slot in range(max(ANSWERS)):
+    def prefill(self, text: list[int]) -> None:
+        for slot in range(max(DECODE_TOKENS)):
             self._decoder.free(slot)
         rows = [(0, position, token) for position, token in enumerate(text)]
         for first in range(0, len(rows), CHUNK):
             part = rows[first : first + CHUNK]
             self._decoder.step(part, logits_rows=[len(part) - 1] if first + CHUNK >= len(rows) else [])
 
-    def write(self, text: list[int], count: int) -> list[float]:
+    def decode(self, text: list[int], count: int) -> list[float]:
         for slot in range(1, count):
             if self._decoder.length(slot) < len(text):
                 self._decoder.copy(0, slot, len(text))
         tokens, ends = [text[-1]] * count, []
-        for position in range(len(text), len(text) + ANSWERS[count]):
+        for position in range(len(text), len(text) + DECODE_TOKENS[count]):
             (logits,) = self._decoder.step([(slot, position, token) for slot, token in enumerate(tokens)])
             tokens = logits.argmax(1).tolist()
             ends.append(time.perf_counter())
         return ends
 
 
-class Transformers:
+class TransformersEngine:
     """``generate`` in float32, with its usual cache."""
 
     def __init__(self, config: Mapping[str, Any]) -> None:
@@ -228,38 +228,38 @@ class Transformers:
 
         ends = []
 
-        def told(rows: Any, _scores: Any, **_more: Any) -> Any:
+        def on_token(rows: Any, _scores: Any, **_more: Any) -> Any:
             ends.append(time.perf_counter())
             return torch.zeros(len(rows), dtype=torch.bool)
 
-        found = self._model.generate(
+        output = self._model.generate(
             torch.tensor([text] * count),
             attention_mask=torch.ones(count, len(text), dtype=torch.int64),
             cache=cache,
             max_new_tokens=tokens,
             do_sample=False,
-            stopping_criteria=[told],
+            stopping_criteria=[on_token],
             return_dict_in_generate=True,
         )
-        return found.past_key_values, ends
+        return output.past_key_values, ends
 
-    def read(self, text: list[int]) -> None:
+    def prefill(self, text: list[int]) -> None:
         self._cache, _ = self._generate(text, 1, 1, None)
 
-    def write(self, text: list[int], count: int) -> list[float]:
+    def decode(self, text: list[int], count: int) -> list[float]:
         cache = copy.deepcopy(self._cache)
         cache.batch_repeat_interleave(count)
-        return self._generate([*text, text[-1]], count, ANSWERS[count], cache)[1]
+        return self._generate([*text, text[-1]], count, DECODE_TOKENS[count], cache)[1]
 
 
-class LlamaCpp:
+class LlamaCppEngine:
     """Its server within this process, with weights in Q8_0."""
 
     def __init__(self, model: DecoderSpec, context: int) -> None:
         library = importlib.import_module("xllamacpp")
         options = library.CommonParams()
-        options.n_parallel = max(ANSWERS)
-        options.n_ctx = max(ANSWERS) * context
+        options.n_parallel = max(DECODE_TOKENS)
+        options.n_ctx = max(DECODE_TOKENS) * context
         options.cpuparams.n_threads = options.cpuparams_batch.n_threads = THREADS
         options.n_gpu_layers = options.cache_ram_mib = options.verbosity = 0
         options.fit_params = options.ui = False
@@ -269,27 +269,27 @@ class LlamaCpp:
             write_gguf(Path(options.model.path), model)
             self._server = library.Server(options)
 
-    def _ask(self, text: list[int], told: Callable[[Any], None] | None, **more: Any) -> Any:
+    def _ask(self, text: list[int], on_token: Callable[[Any], None] | None, **more: Any) -> Any:
         # It computes answers together only if their slots follow each other, so the first one gets the first slot.
-        request = {"prompt": text, "temperature": 0, "ignore_eos": True, "id_slot": 0, "stream": told is not None}
-        answer = self._server.handle_completions(request | more, *([told] if told else []))
+        request = {"prompt": text, "temperature": 0, "ignore_eos": True, "id_slot": 0, "stream": on_token is not None}
+        answer = self._server.handle_completions(request | more, *([on_token] if on_token else []))
         if isinstance(answer, dict) and "error" in answer:
             raise ComputeError(f"llama.cpp answers {answer['error']}")
         return answer
 
-    def read(self, text: list[int]) -> None:
+    def prefill(self, text: list[int]) -> None:
         self._ask(text, None, n_predict=1, cache_prompt=False)
 
-    def write(self, text: list[int], count: int) -> list[float]:
+    def decode(self, text: list[int], count: int) -> list[float]:
         ends: list[float] = []
 
-        def told(piece: Mapping[str, Any]) -> None:
+        def on_token(piece: Mapping[str, Any]) -> None:
             if any(choice["text"] for choice in piece.get("choices", ())):
                 ends.append(time.perf_counter())
 
-        self._ask(text, told, n_predict=ANSWERS[count], n_cmpl=count)
-        if len(ends) != count * ANSWERS[count]:
-            raise ComputeError(f"llama.cpp has sent {len(ends)} tokens, expected {count * ANSWERS[count]}")
+        self._ask(text, on_token, n_predict=DECODE_TOKENS[count], n_cmpl=count)
+        if len(ends) != count * DECODE_TOKENS[count]:
+            raise ComputeError(f"llama.cpp has sent {len(ends)} tokens, expected {count * DECODE_TOKENS[count]}")
         return ends[count - 1 :: count]
 
 
@@ -362,11 +362,11 @@ def run(name: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: i
 
     family = family_of(config)
     model = family.read(family.fields(config))
-    longest = max(contexts) + 2 * max(ANSWERS.values())
-    makers: dict[str, tuple[Callable[[], Program], tuple[str, ...]]] = {
-        OWN: (lambda: Own(model, longest), ()),
-        "transformers": (lambda: Transformers(config), ("transformers",)),
-        "llama.cpp": (lambda: LlamaCpp(model, longest), ("xllamacpp", "gguf")),
+    longest = max(contexts) + 2 * max(DECODE_TOKENS.values())
+    makers: dict[str, tuple[Callable[[], Engine], tuple[str, ...]]] = {
+        OWN: (lambda: DcnrEngine(model, longest), ()),
+        "transformers": (lambda: TransformersEngine(config), ("transformers",)),
+        "llama.cpp": (lambda: LlamaCppEngine(model, longest), ("xllamacpp", "gguf")),
     }
     programs = {}
     for program, (make, packages) in makers.items():

@@ -32,7 +32,7 @@ PROMPTS: Final = (16, 256)
 """Tokens before a first one."""
 TOKENS: Final = 100
 """Of an answer whose speed is measured."""
-PARTS: Final = (1, 2, 3)
+STAGES: Final = (1, 2, 3)
 _BYTES: Final = range(32, 127)
 """Tokens that every model here has."""
 
@@ -55,7 +55,7 @@ def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[s
         "against": against,
         "goal": None,
         "holds": None,
-        "samples": {key: [round(sample, 4) for sample in found] for key, found in samples.items()},
+        "samples": {key: [round(sample, 4) for sample in values] for key, values in samples.items()},
     }
 
 
@@ -93,9 +93,9 @@ def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
             complete(connection, prompt=prompt, max_tokens=1)
             return time.perf_counter() - begun
 
-        def figure(name: str, about: str, found: list[float]) -> dict[str, Any]:
+        def figure(name: str, about: str, values: list[float]) -> dict[str, Any]:
             against = f"from the request to the gateway until its response, {about}"
-            return _figure(f"first_token_{name}", median(found), "s", against, {"seconds": found})
+            return _figure(f"first_token_{name}", median(values), "s", against, {"seconds": values})
 
         yield figure("with_loading", "if no PNode has loaded the model", [seconds(PROMPT)])
         for length in PROMPTS:
@@ -133,41 +133,42 @@ async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, token
 
 def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[dict[str, Any]]:
     """What a token takes longer for each PNode of a split model. The networks run all the time, and answer in turn."""
-    warn(f"a model on {', '.join(map(str, PARTS))} PNodes")
+    warn(f"a model on {', '.join(map(str, STAGES))} PNodes")
     with ExitStack() as stack:
         networks = {
-            parts: stack.enter_context(serving(graph, parts, memory_bytes=_memory(graph, parts))) for parts in PARTS
+            stages: stack.enter_context(serving(graph, stages, memory_bytes=_memory(graph, stages)))
+            for stages in STAGES
         }
-        found = asyncio.run(_token_ms(networks, rounds, tokens))
-    for parts in PARTS[1:]:
+        token_ms = asyncio.run(_token_ms(networks, rounds, tokens))
+    for stages in STAGES[1:]:
         # A token goes around, so it makes as many hops as there are parts.
-        value = median(split - whole for split, whole in zip(found[parts], found[1], strict=True)) / parts
-        against = f"milliseconds per token of a small model on one PNode, and on {parts} of this machine"
-        yield _figure(f"hop_of_{parts}", value, "ms", against, {f"pnodes_{n}": found[n] for n in (1, parts)})
+        value = median(split - whole for split, whole in zip(token_ms[stages], token_ms[1], strict=True)) / stages
+        against = f"milliseconds per token of a small model on one PNode, and on {stages} of this machine"
+        yield _figure(f"hop_of_{stages}", value, "ms", against, {f"pnodes_{n}": token_ms[n] for n in (1, stages)})
 
 
-def _memory(graph: Graph, parts: int) -> int | None:
+def _memory(graph: Graph, stages: int) -> int | None:
     """For each PNode: one byte too little for fewer parts."""
-    if parts == 1:
+    if stages == 1:
         return None
     line = layout_of(rewritten(analyse(graph.definition()), SERVING), "fp16")
-    together = line.size(0, len(line.vnodes), line.cached(parts - 1, LIMITS))
-    return LIMITS.serving_overhead_bytes + together // (parts - 1) - 1
+    together = line.size(0, len(line.vnodes), line.cached(stages - 1, LIMITS))
+    return LIMITS.serving_overhead_bytes + together // (stages - 1) - 1
 
 
 async def _token_ms(networks: Mapping[int, LocalNetwork], rounds: int, tokens: int) -> dict[int, list[float]]:
     from dcnr.roles.client import connect_async
 
     async with AsyncExitStack() as stack:
-        asked = {}
-        for parts, local in networks.items():
+        clients = {}
+        for stages, local in networks.items():
             net = await stack.enter_async_context(connect_async(local.address))
-            asked[parts] = await stack.enter_async_context(net.answers(NAME))
-            await _token_s(asked[parts], 2)
-            if (count := len(await loaded(net))) != parts:
-                raise ComputeError(f"the model is on {count} PNodes, expected {parts}")
-        found: dict[int, list[float]] = {parts: [] for parts in networks}
+            clients[stages] = await stack.enter_async_context(net.answers(NAME))
+            await _token_s(clients[stages], 2)
+            if (count := len(await loaded(net))) != stages:
+                raise ComputeError(f"the model is on {count} PNodes, expected {stages}")
+        token_ms: dict[int, list[float]] = {stages: [] for stages in networks}
         for _ in range(rounds):
-            for parts, answers in asked.items():
-                found[parts].append(1000 * await _token_s(answers, tokens))
-    return found
+            for stages, answers in clients.items():
+                token_ms[stages].append(1000 * await _token_s(answers, tokens))
+    return token_ms

@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
-GIVEN: Final = 300
+BEFORE_KILL: Final = 300
 """Tokens of an answer before its PNode is killed."""
-AFTER: Final = 20
+AFTER_KILL: Final = 20
 """Tokens after it."""
 PAUSE_GOAL_S: Final = 3.0
 GROWTH_GOAL_BYTES: Final = 1_000
 """For each request. A day of the gateway may have a million."""
-AT_ONCE: Final = 8
+CONCURRENCY: Final = 8
 SAMPLES: Final = 10
 SETTLING_S: Final = 2.0
 """After that, heartbeats say that nobody else waits for an answer."""
@@ -69,7 +69,7 @@ def tiny() -> Graph:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Drawn:
+class RandomModel:
     """A model with random weights. Implements :class:`~dcnr.client.ports.Pretrained`."""
 
     definition: Definition
@@ -92,8 +92,8 @@ class Drawn:
                 yield vnode, opening + b"".join(array.astype("<f2").tobytes() for array in numbers)
 
 
-def model(graph: Graph) -> Drawn:
-    return Drawn(definition=analyse(graph.definition()).definition, tokenizer=byte_tokenizer().to_json())
+def model(graph: Graph) -> RandomModel:
+    return RandomModel(definition=analyse(graph.definition()).definition, tokenizer=byte_tokenizer().to_json())
 
 
 @contextmanager
@@ -140,24 +140,24 @@ def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
 def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
     """Kill the PNode that writes an answer, where another one has loaded the model."""
     with serving(graph, 2) as local:
-        found = asyncio.run(_pauses(local, rounds))
-    value = sorted(found)[len(found) // 2]
+        pauses_s = asyncio.run(_pauses(local, rounds))
+    value = sorted(pauses_s)[len(pauses_s) // 2]
     yield {
         "bench": "serve",
         "figure": "pause_after_a_kill",
         "value": round(value, 3),
         "unit": "s",
-        "against": f"an answer of {GIVEN} tokens goes on at another PNode that has loaded the model",
+        "against": f"an answer of {BEFORE_KILL} tokens goes on at another PNode that has loaded the model",
         "goal": PAUSE_GOAL_S,
         "holds": value < PAUSE_GOAL_S,
-        "samples": [round(pause, 3) for pause in found],
+        "samples": [round(pause, 3) for pause in pauses_s],
     }
 
 
 async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
     from dcnr.roles.client import connect_async
 
-    found = []
+    pauses_s = []
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
         for number in range(rounds):
             warn(f"kill {number + 1} of {rounds} of a PNode that answers")
@@ -165,8 +165,8 @@ async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
                 if not child.running:
                     await asyncio.to_thread(local.start_pnode, place)
             await _load_twice(net, answers)
-            found.append(await _pause(local, net, answers, number))
-    return found
+            pauses_s.append(await _pause(local, net, answers, number))
+    return pauses_s
 
 
 async def _load_twice(net: AsyncClient, answers: Answers) -> None:
@@ -174,20 +174,20 @@ async def _load_twice(net: AsyncClient, answers: Answers) -> None:
 
     async def ask(seed: int) -> None:
         while True:
-            async with aclosing(answers.stream(PROMPT, max_tokens=GIVEN, seed=seed)) as pieces:
+            async with aclosing(answers.stream(PROMPT, max_tokens=BEFORE_KILL, seed=seed)) as pieces:
                 async for _ in pieces:
                     pass
 
-    questions = [asyncio.create_task(ask(seed)) for seed in range(LIMITS.max_num_seqs + 1)]
+    requests = [asyncio.create_task(ask(seed)) for seed in range(LIMITS.max_num_seqs + 1)]
     try:
         while len(await loaded(net)) < 2:
-            await asyncio.wait(questions, timeout=0.5)
-            if failed := next((task for task in questions if task.done()), None):
+            await asyncio.wait(requests, timeout=0.5)
+            if failed := next((task for task in requests if task.done()), None):
                 failed.result()
     finally:
-        for question in questions:
-            question.cancel()
-        await asyncio.wait(questions)
+        for request in requests:
+            request.cancel()
+        await asyncio.wait(requests)
 
 
 async def loaded(net: AsyncClient) -> dict[str, int]:
@@ -200,13 +200,13 @@ async def _pause(local: LocalNetwork, net: AsyncClient, answers: Answers, seed: 
     """The longest time between two tokens after the kill. No PNode has computed this text before."""
     await asyncio.sleep(SETTLING_S)
     count, killed, longest_s, last_at = 0, False, 0.0, time.monotonic()
-    async with aclosing(answers.stream(PROMPT[::-1], max_tokens=GIVEN + AFTER, seed=seed)) as pieces:
+    async with aclosing(answers.stream(PROMPT[::-1], max_tokens=BEFORE_KILL + AFTER_KILL, seed=seed)) as pieces:
         async for piece in pieces:
             if not piece.tokens:
                 continue
             now, count = time.monotonic(), count + len(piece.tokens)
             longest_s, last_at = max(longest_s, now - last_at) if killed else 0.0, now
-            if count >= GIVEN and not killed:
+            if count >= BEFORE_KILL and not killed:
                 busy = {peer for peer, number in (await loaded(net)).items() if number}
                 killed, last_at = True, time.monotonic()
                 for child in local.pnodes:
@@ -246,10 +246,10 @@ def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
     """Watch the gateway take ``count`` requests, until it has all or begins to end them."""
     most = 0
     for _ in range(count):
-        found = _open_requests(connection)
-        most = max(most, found)
+        open_now = _open_requests(connection)
+        most = max(most, open_now)
         # The request before may count for a moment after its response.
-        if most >= count or found < most - 1:
+        if most >= count or open_now < most - 1:
             break
     return min(most, count)
 
@@ -257,9 +257,9 @@ def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
 def _open_requests(connection: http.client.HTTPConnection) -> int:
     """How many others the gateway is answering."""
     connection.request("GET", "/metrics")
-    found = re.search(r"^dcnr_http_requests_open (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
-    assert found is not None
-    return int(float(found[1])) - 1
+    match = re.search(r"^dcnr_http_requests_open (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
+    assert match is not None
+    return int(float(match[1])) - 1
 
 
 def _failure(connection: http.client.HTTPConnection) -> str:
@@ -292,10 +292,14 @@ def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
         begun_at = time.monotonic()
         samples: list[dict[str, int]] = []
         done = 0
-        with ThreadPoolExecutor(AT_ONCE) as pool:
+        with ThreadPoolExecutor(CONCURRENCY) as pool:
             for part in range(1, SAMPLES + 1):
                 until = count * part // SAMPLES
-                list(pool.map(_ask, [local] * AT_ONCE, [range(done + n, until, AT_ONCE) for n in range(AT_ONCE)]))
+                list(
+                    pool.map(
+                        _ask, [local] * CONCURRENCY, [range(done + n, until, CONCURRENCY) for n in range(CONCURRENCY)]
+                    )
+                )
                 done = until
                 samples.append(_memory(local))
                 warn(f"{done} of {count} requests")

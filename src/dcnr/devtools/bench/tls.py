@@ -30,7 +30,7 @@ from dcnr.session.events import StepDone
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
-    from dcnr.devtools.bench.link import Peer
+    from dcnr.devtools.bench.link import LinkEnd
 
 ENDS = ("near", "far")
 TENSOR_BYTES = 64 << 20
@@ -90,7 +90,7 @@ def measure(rounds: int) -> list[dict[str, Any]]:
 def _throughputs(rounds: int) -> list[tuple[float, float]]:
     """Bytes per second of a link and of the bare stream, in turns."""
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
-        _found(Path(name))
+        _found_community(Path(name))
         command = [sys.executable, "-P", "-m", __name__, name]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as far:
             assert far.stdin is not None
@@ -109,7 +109,7 @@ async def _in_turns(rounds: int, folder: Path, link_at: str, stream_at: str) -> 
         return [(await link(), await stream()) for _ in range(rounds)]
 
 
-def _found(folder: Path) -> None:
+def _found_community(folder: Path) -> None:
     """A community of the two processes."""
     from dcnr.runtime.keys import open_key
     from dcnr.system.charter_files import seal
@@ -124,9 +124,9 @@ def _found(folder: Path) -> None:
     (folder / "charter").write_bytes(seal(charter.to_bytes(), keys[0]))
 
 
-def _end(folder: Path, name: str) -> Peer:
+def _end(folder: Path, name: str) -> LinkEnd:
     """One of the two members."""
-    from dcnr.devtools.bench.link import Peer
+    from dcnr.devtools.bench.link import LinkEnd
     from dcnr.membership.identity import peer_of
     from dcnr.roles.joining import open_community
     from dcnr.runtime.keys import open_certificate, open_key
@@ -141,7 +141,7 @@ def _end(folder: Path, name: str) -> Peer:
         community=open_community(id_of(open_envelope(envelope)[0]), [envelope]),
         certificate=open_certificate(folder / f"{name}.pem"),
     )
-    return Peer(name, security=security)
+    return LinkEnd(name, security=security)
 
 
 def _content() -> bytes:
@@ -168,7 +168,7 @@ async def _link(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaita
             handle = near.table.put(value)
             near.hub.send(far, frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))
             near.table.release(handle)
-        await near.heard.get()
+        await near.heartbeats.get()
         return TENSORS * TENSOR_BYTES / (perf_counter() - begun)
 
     try:
@@ -264,12 +264,12 @@ def _training(rounds: int) -> list[tuple[float, float]]:
             for name, community in (("tls", True), ("plain", False))
         ]
         clients = [stack.enter_context(connect(network.address)) for network in networks]
-        found = []
+        pairs = []
         for number in range(rounds):
             order = clients if number % 2 else clients[::-1]
             speeds = {id(client): _speed(client) for client in order}
-            found.append((speeds[id(clients[0])], speeds[id(clients[1])]))
-        return found
+            pairs.append((speeds[id(clients[0])], speeds[id(clients[1])]))
+        return pairs
 
 
 def _begin(client: Client) -> Run:

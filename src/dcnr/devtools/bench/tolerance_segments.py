@@ -145,9 +145,9 @@ class Segments:
         for segment, program, saved, loss in reversed(done):
             if saved is None:
                 continue
-            given = [entering(Direction.BACKWARD, edge) for edge in segment.grads_in]
-            found = program.backward(saved, given, weights=gradients, microbatch=0)
-            for edge, tensor in zip(segment.grads_out, found, strict=True):
+            incoming = [entering(Direction.BACKWARD, edge) for edge in segment.grads_in]
+            outgoing = program.backward(saved, incoming, weights=gradients, microbatch=0)
+            for edge, tensor in zip(segment.grads_out, outgoing, strict=True):
                 yield segment, (parts, microbatch, Direction.BACKWARD, edge), loss, tensor
 
 

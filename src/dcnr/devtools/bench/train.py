@@ -72,7 +72,7 @@ class Samples:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stage:
+class PlacedStage:
     """What one PNode computes, in the order in which a microbatch passes."""
 
     pnode: int
@@ -141,14 +141,14 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
     yield factors(network[first], together)
 
 
-def split(definition: Definition, placed: Placed, peers: Sequence[str]) -> list[Stage]:
+def split(definition: Definition, placed: Placed, peers: Sequence[str]) -> list[PlacedStage]:
     """The stages of a placement. Raises :class:`ComputeError` unless it is a chain with one segment per PNode."""
     network = analyse(definition)
     segments = network.segments({VNodeId(vnode): peer for vnode, peer in placed.vnodes.items()})
     if sorted(segment.host for segment in segments) != sorted(peers):
         raise ComputeError(f"{len(segments)} segments on {len(peers)} PNodes: pipelining needs one for each")
     return [
-        Stage(
+        PlacedStage(
             pnode=peers.index(segment.host),
             vnodes=len(segment.vnodes),
             definition=stage(network, segment.vnodes),
@@ -158,7 +158,7 @@ def split(definition: Definition, placed: Placed, peers: Sequence[str]) -> list[
     ]
 
 
-def memory(stages: Sequence[Stage], network: Samples, plain_bytes: Sequence[Sequence[int]]) -> dict[str, Any]:
+def memory(stages: Sequence[PlacedStage], network: Samples, plain_bytes: Sequence[Sequence[int]]) -> dict[str, Any]:
     """How much more than plain PyTorch the worse PNode has resident, at its peak over the steps of one microbatch count.
 
     Sessions whose placement is not that of ``stages``, the first one's, computed other segments and are left out.
@@ -306,7 +306,7 @@ def resident(pid: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Child:
+class JsonChild:
     """A process that answers each JSON line with one."""
 
     requests: IO[str]
@@ -314,7 +314,7 @@ class Child:
 
 
 @contextmanager
-def child(module: str, arguments: Sequence[object], threads: int) -> Iterator[Child]:
+def child(module: str, arguments: Sequence[object], threads: int) -> Iterator[JsonChild]:
     """Run a module of this package; the process ends with the block."""
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", module, *(str(argument) for argument in arguments)],
@@ -327,7 +327,7 @@ def child(module: str, arguments: Sequence[object], threads: int) -> Iterator[Ch
     assert process.stdin is not None
     assert process.stdout is not None
     try:
-        yield Child(process.stdin, process.stdout)
+        yield JsonChild(process.stdin, process.stdout)
     finally:
         process.kill()
         process.wait()
@@ -345,7 +345,7 @@ def loopback() -> str:
     )
 
 
-def ask(children: Sequence[Child], microbatches: int, **more: object) -> list[Any]:
+def ask(children: Sequence[JsonChild], microbatches: int, **more: object) -> list[Any]:
     """The same request to all; each one's list of samples."""
     request = {"batch": BATCH, "microbatches": microbatches, "dropped": DROPPED, "measured": MEASURED, **more}
     # One that has ended takes no request, and answers with the end of its output.

@@ -25,7 +25,7 @@ from dcnr.client.blocking import Client
 from dcnr.config import LIMITS
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.model import templates
 from dcnr.pnode.audit.misbehaving import KINDS, NOISY_SHARE
 from dcnr.pnode.audit.misbehavior_names import NOISE, TEXTS
@@ -52,9 +52,9 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
         for kind, about in KINDS.items():
             if about.change is not None:  # Others give no wrong results.
                 warn(f"{SEEDS} sessions with a PNode that {TEXTS[kind]}")
-                yield _found(pool, kind, trusted=False)
+                yield _detection(pool, kind, trusted=False)
         warn(f"{SEEDS} sessions with a trusted PNode that lies")
-        yield _found(pool, "scaled", trusted=True)
+        yield _detection(pool, "scaled", trusted=True)
         warn(f"{CHECKED:,} results of honest PNodes")
         yield _accusations(pool)
     yield from _costs(rounds)
@@ -92,7 +92,7 @@ def calm(plan: Scenario, kind: str, trusted: bool) -> Scenario:
         scatter=True,
         latency_us=(500, 3_000),
         store_delay_us=(200, 2_000),
-        store_habits=Habits(),
+        store_quirks=StoreQuirks(),
         compute_us=(20_000, 40_000),
         keep_us=(500, 3_000),
         not_finite=False,
@@ -107,25 +107,25 @@ def _steps(seed: int, kind: str, trusted: bool) -> tuple[int | None, bool]:
     outcome = run_seed(seed, change=partial(calm, kind=kind, trusted=trusted))
     if outcome.violation:
         raise AssertionError(outcome.summary)
-    found: dict[str, int] = outcome.stats["quarantined"]
-    return min(found.values(), default=None), bool(found or outcome.stats["wrong"])
+    quarantined: dict[str, int] = outcome.stats["quarantined"]
+    return min(quarantined.values(), default=None), bool(quarantined or outcome.stats["wrong"])
 
 
-def _found(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[str, Any]:
+def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[str, Any]:
     """The calculated number follows from the chance 1-(1-pf)^n to be found in n intervals: p of them are audited, and f contain a lie."""
     results = list(pool.map(partial(_steps, kind=kind, trusted=trusted), range(SEEDS)))
     samples = [steps for steps, lied in results if lied]
-    found = [steps for steps in samples if steps is not None]
+    detected = [steps for steps in samples if steps is not None]
     rate = LIMITS.audit_trusted_share if trusted else 1.0
     lies = 1 - (1 - 1 / NOISY_SHARE) ** (INTERVAL * MICROBATCHES) if kind == NOISE else 1.0
     intervals = 1 if rate * lies == 1 else ceil(log(0.5) / log(1 - rate * lies))
     return {
         "bench": "trust",
         "figure": f"steps_to_quarantine_{kind}{'_trusted' if trusted else ''}",
-        "value": median(found) if found else None,
+        "value": median(detected) if detected else None,
         "unit": "steps",
-        "worst": max(found, default=None),
-        "missed": len(samples) - len(found),
+        "worst": max(detected, default=None),
+        "missed": len(samples) - len(detected),
         "without_a_lie": SEEDS - len(samples),
         "calculated": intervals * INTERVAL,
         "against": f"the steps after which half of them are calculated to be found: 1-(1-pf)^n with p = {rate:g} and f = {lies:.2g}, "
@@ -176,20 +176,20 @@ def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
 # --- what the checks cost ------------------------------------------------------------------------------------
 
 
-class Unchecked(LocalNetwork):
+class UncheckedNetwork(LocalNetwork):
     """A community without receipts and audits."""
 
     main: ClassVar[str] = "dcnr.devtools.bench.unchecked"
 
 
-class Audited(LocalNetwork):
+class AuditedNetwork(LocalNetwork):
     """A community that audits everything."""
 
     main: ClassVar[str] = "dcnr.devtools.bench.audited"
 
 
 @dataclass(slots=True)
-class Spent:
+class ResourceUse:
     """By all processes of a network, for each session."""
 
     compute: list[float] = field(default_factory=list)
@@ -203,15 +203,15 @@ TRAINED_STEPS, TRAINED_ROWS = 12, 64
 
 
 def _costs(rounds: int) -> Iterator[dict[str, Any]]:
-    spent = {name: Spent() for name in ("none", "receipts", "audits")}
+    spent = {name: ResourceUse() for name in ("none", "receipts", "audits")}
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name, ExitStack() as stack:
         home = Path(name)
         networks = {
-            "none": Unchecked(home / "none", 3, 1, community=True),
+            "none": UncheckedNetwork(home / "none", 3, 1, community=True),
             # One operator certifies all of them, so none may audit another.
             "receipts": LocalNetwork(home / "receipts", 3, 1, community=True),
             # No operator certifies these.
-            "audits": Audited(home / "audits", 3, 1, strangers=dict.fromkeys(range(3), "")),
+            "audits": AuditedNetwork(home / "audits", 3, 1, strangers=dict.fromkeys(range(3), "")),
         }
         clients = {}
         for kind, network in networks.items():
@@ -221,10 +221,10 @@ def _costs(rounds: int) -> Iterator[dict[str, Any]]:
         for turn in range(rounds + 1):
             for kind, network in networks.items():
                 warn(f"round {turn} of {rounds}: {kind}")
-                found = _train(clients[kind], network)
+                used = _train(clients[kind], network)
                 if turn:  # The first sessions prepare the data and load the code.
-                    spent[kind].compute.append(found[0])
-                    spent[kind].sent.append(found[1])
+                    spent[kind].compute.append(used[0])
+                    spent[kind].sent.append(used[1])
     yield _cost("compute", {kind: each.compute for kind, each in spent.items()}, "CPU seconds")
     yield _cost("bytes", {kind: each.sent for kind, each in spent.items()}, "bytes on the loopback interface")
 

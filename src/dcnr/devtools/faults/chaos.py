@@ -59,7 +59,7 @@ def chaos(
     from dcnr.cli.connection import running_networks, warn_of_several
     from dcnr.cli.processes.recomputing import recompute
     from dcnr.devtools.faults.chaos_report import COLUMNS
-    from dcnr.devtools.faults.chaos_run import Watch, hand, read_processes
+    from dcnr.devtools.faults.chaos_run import ChaosRun, fault_injector, read_processes
     from dcnr.roles.client import connect
     from dcnr.runtime.forks import FORK_SERVERS
 
@@ -79,21 +79,23 @@ def chaos(
             f"--kill-every {kill_every} is too long for --for {lasting}: no fault would happen in time (seed {seed}). "
             f"The first fault comes after {0.5 * every_s:g} to {1.5 * every_s:g} s"
         )
-    tell = (lambda line: None) if json else say
+    progress = (lambda line: None) if json else say
     owners = " or ".join(orchestrator.name for orchestrator in processes.orchestrators)
-    with connect(note.address) as net, hand(note.home, note.pid) as striking:
+    with connect(note.address) as net, fault_injector(note.home, note.pid) as injector:
         run = net.session(session)
-        watch = Watch(net, run, striking, planned, tell)
-        tell(f"seed {seed}: {len(planned)} faults in {for_s:g} s among {', '.join(names)} of the session ({owners})")
+        chaos_run = ChaosRun(net, run, injector, planned, progress)
+        progress(
+            f"seed {seed}: {len(planned)} faults in {for_s:g} s among {', '.join(names)} of the session ({owners})"
+        )
         for fault in planned:
-            tell(f"  at {fault.at_s:6.1f} s  {names[fault.victim]}: {fault.what}")
-        watch.go(for_s, windows(seed, for_s=for_s, count=WINDOWS))
-        report = watch.report
+            progress(f"  at {fault.at_s:6.1f} s  {names[fault.victim]}: {fault.what}")
+        chaos_run.run(for_s, windows(seed, for_s=for_s, count=WINDOWS))
+        report = chaos_run.report
         if not json:  # Print the table first, because recomputing takes long.
             print_table(COLUMNS, report.table())
         with FORK_SERVERS.hold():  # One process loads torch for all ranges.
-            for recorded in watch.recorded:
-                tell(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step} in one process")
+            for recorded in chaos_run.recorded:
+                progress(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step} in one process")
                 try:
                     report.verdicts.append(recompute(net.address, recorded))
                 except DCNRError as error:

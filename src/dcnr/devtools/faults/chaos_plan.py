@@ -24,7 +24,7 @@ UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fault:
+class PlannedFault:
     """A fault of ``kind`` (one of :data:`KINDS`) in process ``victim``, ``at_s`` seconds after the start."""
 
     at_s: float
@@ -43,12 +43,12 @@ class Fault:
         return asdict(self)
 
 
-def faults(seed: int, *, for_s: float, every_s: float, kinds: Sequence[str], victims: int) -> tuple[Fault, ...]:
+def faults(seed: int, *, for_s: float, every_s: float, kinds: Sequence[str], victims: int) -> tuple[PlannedFault, ...]:
     """Faults for ``for_s`` seconds, one every ``every_s`` seconds on average; gaps vary from 0.5 to 1.5 times that."""
     draw = random.Random(
         seed
     ).random  # The only function of the module whose values are the same in every version of Python.
-    planned: list[Fault] = []
+    planned: list[PlannedFault] = []
     at_s = 0.0
     while True:
         # Draw all values every time, so that other kinds do not change times and victims.
@@ -59,7 +59,9 @@ def faults(seed: int, *, for_s: float, every_s: float, kinds: Sequence[str], vic
         chosen = kinds[int(kind * len(kinds))]
         least_s, most_s = LONG_STOP_S if long < 0.5 else SHORT_STOP_S
         lasts_s = least_s + part * (most_s - least_s) if chosen in LASTING else 0.0
-        planned.append(Fault(at_s=round(at_s, 2), kind=chosen, victim=int(victim * victims), lasts_s=round(lasts_s, 2)))
+        planned.append(
+            PlannedFault(at_s=round(at_s, 2), kind=chosen, victim=int(victim * victims), lasts_s=round(lasts_s, 2))
+        )
 
 
 def windows(seed: int, *, for_s: float, count: int) -> tuple[float, ...]:
@@ -70,8 +72,8 @@ def windows(seed: int, *, for_s: float, count: int) -> tuple[float, ...]:
 
 def parse_duration(option: str, text: str) -> float:
     """``90``, ``20s``, ``5m``, ``1h``: seconds, more than 0. Raises :class:`UsageError`."""
-    found = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([smh]?)\s*", text.lower())
-    seconds = float(found[1]) * UNITS_S[found[2]] if found else 0.0
+    match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([smh]?)\s*", text.lower())
+    seconds = float(match[1]) * UNITS_S[match[2]] if match else 0.0
     if not seconds > 0:
         raise UsageError(f"{option} takes a duration such as 20s, 5m or 1h, found {text!r}")
     return seconds

@@ -6,22 +6,22 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from dcnr.devtools.faults.chaos_plan import Fault
+from dcnr.devtools.faults.chaos_plan import PlannedFault
 from dcnr.session.events import Finished, Placed, SessionEvent, StepDone
 
 if TYPE_CHECKING:
     from dcnr.trust.recomputation import RecomputationVerdict
 
-ON_ITS_WAY_S = 0.1
+IN_FLIGHT_S = 0.1
 """A step that is reported within this time after a fault was done before it; only the report was late."""
 COLUMNS = ("at", "fault", "process", "step", "next step", "regained", "remark")
 
 
 @dataclass(slots=True, kw_only=True)
-class Row:
+class FaultOutcome:
     """A fault and what followed. Times in seconds."""
 
-    fault: Fault
+    fault: PlannedFault
     name: str
     """The name that `dcnr up` gives to the process."""
     at_s: float
@@ -68,7 +68,7 @@ class Report:
 
     step: int
     """The newest step that is done; at the start, the one that was done before."""
-    rows: list[Row] = field(default_factory=list)
+    rows: list[FaultOutcome] = field(default_factory=list)
     lost_steps: list[int] = field(default_factory=list)
     """Steps without a StepDone."""
     verdicts: list[RecomputationVerdict] = field(default_factory=list)
@@ -76,15 +76,15 @@ class Report:
     """Other failures."""
     finished: bool = False
 
-    def add(self, row: Row) -> None:
+    def add(self, row: FaultOutcome) -> None:
         self.rows.append(row)
 
     @property
-    def done(self) -> list[Row]:
+    def done(self) -> list[FaultOutcome]:
         """Rows of the faults that were not skipped."""
         return [row for row in self.rows if not row.skipped]
 
-    def take(self, now_s: float, event: SessionEvent) -> list[Row]:
+    def take(self, now_s: float, event: SessionEvent) -> list[FaultOutcome]:
         """Take an event, ``now_s`` seconds after the start. Returns the rows whose recovery it completes."""
         regained = []
         match event:
@@ -92,7 +92,7 @@ class Report:
                 self.lost_steps += range(self.step + 1, event.step)
                 self.step = max(self.step, event.step)
                 for row in self.done:
-                    if now_s - row.at_s < ON_ITS_WAY_S:
+                    if now_s - row.at_s < IN_FLIGHT_S:
                         row.done_before = self.step
                     if event.step > row.done_before and row.next_step_s is None:
                         row.next_step_s = round(now_s - row.at_s, 3)

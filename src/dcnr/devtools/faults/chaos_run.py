@@ -16,9 +16,9 @@ import psutil
 from dcnr.cli.processes.recomputing import collect
 from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
-from dcnr.devtools.faults.chaos_plan import Fault
-from dcnr.devtools.faults.chaos_report import Report, Row, seconds
-from dcnr.devtools.faults.demo_run import Ended, Newsroom, Work
+from dcnr.devtools.faults.chaos_plan import PlannedFault
+from dcnr.devtools.faults.chaos_report import FaultOutcome, Report, seconds
+from dcnr.devtools.faults.demo_run import BackgroundResult, EventQueue, SessionEnded
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.runtime.durable import lock
 from dcnr.runtime.process_start import is_start_of
@@ -35,7 +35,7 @@ CALM_S = 3 * LIMITS.link_grace_s
 PATIENCE_S = 120.0
 """How long the session may take to continue after the last fault, and then to commit a checkpoint."""
 
-Tell = Callable[[str], None]
+Print = Callable[[str], None]
 
 
 # --- processes ---------------------------------------------------------------------------------------------
@@ -93,7 +93,7 @@ def read_processes(home: Path, parent: int) -> Processes:
         record = json.loads(path.read_text())
         if record["parent"] != parent:
             raise Unavailable(f"{path} belongs to process {record['parent']}, expected `dcnr up`, process {parent}")
-        found = [
+        victims = [
             Victim(
                 name=child["name"],
                 pid=child["pid"],
@@ -109,14 +109,14 @@ def read_processes(home: Path, parent: int) -> Processes:
         switch = str(record["switch"])
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise Unavailable(f"{path} does not list the processes of `dcnr up`: {error!r}") from error
-    orchestrators = [victim for victim in found if victim.name.startswith("orchestrator")]
+    orchestrators = [victim for victim in victims if victim.name.startswith("orchestrator")]
     return Processes(
-        pnodes=[victim for victim in found if victim not in orchestrators], orchestrators=orchestrators, switch=switch
+        pnodes=[victim for victim in victims if victim not in orchestrators], orchestrators=orchestrators, switch=switch
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lasting:
+class LastingFault:
     """A fault that has to be undone at ``until_s``, by the clock of the run."""
 
     until_s: float
@@ -126,14 +126,14 @@ class Lasting:
 
 
 @dataclass(slots=True, kw_only=True)
-class Hand:
+class FaultInjector:
     """Causes faults, and undoes those that last."""
 
     home: Path
     parent: int
-    lasting: list[Lasting] = field(default_factory=list)
+    lasting: list[LastingFault] = field(default_factory=list)
 
-    def strike(self, fault: Fault, now_s: float, owner: str = "") -> tuple[Victim, str]:
+    def inject(self, fault: PlannedFault, now_s: float, owner: str = "") -> tuple[Victim, str]:
         """Returns the victim, and why the fault was skipped (empty if it was not). ``owner``: see :meth:`Processes.victim`."""
         processes = read_processes(self.home, self.parent)
         victim = processes.victim(fault.victim, owner)
@@ -144,14 +144,14 @@ class Hand:
             return victim, "it had not restarted yet"
         if fault.kind == "partition":
             held = cut(processes.switch, victim.name, victim.address)
-            self.lasting.append(Lasting(until_s=now_s + fault.lasts_s, victim=victim, cut=held))
+            self.lasting.append(LastingFault(until_s=now_s + fault.lasts_s, victim=victim, cut=held))
             return victim, ""
         if fault.kind == "stop" and process.status() == psutil.STATUS_STOPPED:
             return victim, "it was already stopped"
         number = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP, "restart": signal.SIGTERM}[fault.kind]
         if fault.kind == "stop":
             # Register it first, so that the process is continued whatever happens to us in between.
-            self.lasting.append(Lasting(until_s=now_s + fault.lasts_s, victim=victim, cut=None))
+            self.lasting.append(LastingFault(until_s=now_s + fault.lasts_s, victim=victim, cut=None))
         try:
             process.send_signal(number)
             if fault.kind == "restart" and any(victim == one.victim and one.cut is None for one in self.lasting):
@@ -177,7 +177,7 @@ class Hand:
 
 
 @contextmanager
-def hand(home: Path, parent: int) -> Iterator[Hand]:
+def fault_injector(home: Path, parent: int) -> Iterator[FaultInjector]:
     """Undo all remaining faults when the block ends, however it ends. Raises :class:`Unavailable` if another
     ``dcnr chaos`` works on this network: neither could tell which fault was its own."""
     with (home / LOCK).open("a") as file:
@@ -186,57 +186,59 @@ def hand(home: Path, parent: int) -> Iterator[Hand]:
         except BlockingIOError as error:
             reason = "another `dcnr chaos` is running on this network: wait until it ends, or end it with Ctrl-C"
             raise Unavailable(reason) from error
-        made = Hand(home=home, parent=parent)
+        injector = FaultInjector(home=home, parent=parent)
         try:
-            yield made
+            yield injector
         finally:
-            made.undo()
+            injector.undo()
 
 
 # --- the run -----------------------------------------------------------------------------------------------
 
 
-class Watch:
+class ChaosRun:
     """Follows the session, causes the faults in time, and collects the ranges to verify."""
 
-    def __init__(self, net: Client, run: Run, striking: Hand, planned: Sequence[Fault], tell: Tell) -> None:
+    def __init__(
+        self, net: Client, run: Run, injector: FaultInjector, planned: Sequence[PlannedFault], say: Print
+    ) -> None:
         info = run.info()
         if info.state not in ("running", "recovering", "starting"):
             raise Unavailable(f"session {run.id} is {info.state}: chaos needs a running session")
         self.report = Report(step=info.step)
         self.recorded: list[RecordedSteps] = []
-        self._net, self._run, self._hand, self._tell = net, run, striking, tell
+        self._net, self._run, self._injector, self._say = net, run, injector, say
         self._planned = list(planned)
         self._hosts = frozenset(str(location.peer) for location in info.placement)
-        self._news = Newsroom()
+        self._events = EventQueue()
         self._begun = time.monotonic()
         self._ended = False
         self._windows: list[float] = []
         self._collecting = False
 
-    def go(self, for_s: float, window_times: Sequence[float]) -> None:
+    def run(self, for_s: float, window_times: Sequence[float]) -> None:
         """Run until the session has continued after the last fault, has ended, or has taken too long."""
         self._windows = list(window_times)
-        self._news.follow(self._run, self.report.step)
+        self._events.follow(self._run, self.report.step)
         # The plan was printed, so carry it out completely, also on a slow machine.
         while not self._ended and (self._planned or self._now() < for_s):
-            self._strike()
-            self._hear()
+            self._inject_due()
+            self._handle_event()
         calm_at = self._now()
-        while self._hand.lasting and not self._ended:
-            self._hear()
+        while self._injector.lasting and not self._ended:
+            self._handle_event()
             calm_at = self._now()
         while not self._ended and self._now() - calm_at < (PATIENCE_S if self.report.waiting else CALM_S):
-            self._hear()
+            self._handle_event()
         # The next checkpoint ends the last range, which was computed during the last faults.
         self._windows = [self._now()]
         waiting_since, least = self._now(), self.report.step
         if not self._ended:
-            self._tell(f"{waiting_since:7.1f} s  waiting for a checkpoint, so that the last steps can be verified")
+            self._say(f"{waiting_since:7.1f} s  waiting for a checkpoint, so that the last steps can be verified")
         while self._collecting or (self._windows and not self._ended and self._now() - waiting_since < PATIENCE_S):
             if self.report.step > least and not self._windows:
                 break
-            self._hear()
+            self._handle_event()
         if not self._windows:
             return
         try:
@@ -247,43 +249,43 @@ class Watch:
     def _now(self) -> float:
         return time.monotonic() - self._begun
 
-    def _strike(self) -> None:
+    def _inject_due(self) -> None:
         while self._planned and self._planned[0].at_s <= self._now():
             fault = self._planned.pop(0)
             now_s = self._now()
             # The client follows the session at its owner.
-            victim, skipped = self._hand.strike(fault, now_s, self._net.address)
+            victim, skipped = self._injector.inject(fault, now_s, self._net.address)
             idle = not skipped and victim.name.startswith("pnode") and victim.peer not in self._hosts
-            row = Row(
+            row = FaultOutcome(
                 fault=fault, name=victim.name, at_s=now_s, done_before=self.report.step, skipped=skipped, idle=idle
             )
             self.report.add(row)
             remark = f" ({row.remark})" if row.remark else ""
-            self._tell(f"{now_s:7.1f} s  {victim.name}: {fault.what}, after step {row.done_before}{remark}")
+            self._say(f"{now_s:7.1f} s  {victim.name}: {fault.what}, after step {row.done_before}{remark}")
 
-    def _hear(self) -> None:
+    def _handle_event(self) -> None:
         """Handle the events that arrive within a moment."""
-        for line in self._hand.undo(self._now()):
-            self._tell(f"{self._now():7.1f} s  {line}")
-        match self._news.next(POLL_S):
-            case Ended(error=error):
+        for line in self._injector.undo(self._now()):
+            self._say(f"{self._now():7.1f} s  {line}")
+        match self._events.next(POLL_S):
+            case SessionEnded(error=error):
                 self._ended = True
                 if not self.report.finished:
                     self.report.problems.append(f"the session ended: {error or self._run.info().state}")
-            case Work(then=then, result=result, error=error):
+            case BackgroundResult(then=then, result=result, error=error):
                 self._collecting = False
                 if error is None:
                     then(result)
                 # Otherwise the request met a fault, and the next commit will do.
             case SessionEvent() as event:
                 for row in self.report.take(self._now(), event):
-                    self._tell(
+                    self._say(
                         f"{self._now():7.1f} s  step {self.report.step} is done, {seconds(row.regain_s)} after the "
                         f"{row.fault.kind} of {row.name}"
                     )
                 if isinstance(event, Placed):
                     self._hosts = frozenset(event.vnodes.values())
-                    self._tell(f"{self._now():7.1f} s  all VNodes were placed again, from step {event.base_step}")
+                    self._say(f"{self._now():7.1f} s  all VNodes were placed again, from step {event.base_step}")
                 if isinstance(event, CheckpointCommitted):
                     self._committed(event.step)
             case _:
@@ -294,7 +296,7 @@ class Watch:
             return
         self._collecting = True
         # Collect now, while the previous commit is stored: older ones are deleted as training continues.
-        self._news.work(lambda: self._collect(step), self._add)
+        self._events.work(lambda: self._collect(step), self._add)
 
     def _collect(self, step: int | None) -> RecordedSteps:
         """The range from the commit before that of ``step`` (the newest) to it."""

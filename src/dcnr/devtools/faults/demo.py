@@ -20,7 +20,7 @@ from dcnr.cli.show.output import EXIT_FAILURE, command, print_table, say, say_ge
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
-    from dcnr.devtools.faults.demo_run import Facts
+    from dcnr.devtools.faults.demo_run import DemoResults
 
 PNODES = 3
 STEPS = 400
@@ -49,7 +49,7 @@ def demo(
     # Do this before gRPC is loaded, because this process starts others later.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     from dcnr.data.text import python_corpus
-    from dcnr.devtools.faults.demo_run import Story
+    from dcnr.devtools.faults.demo_run import DemoRun
     from dcnr.model import templates
     from dcnr.model.analysis import analyse
     from dcnr.model.io.yaml_file import dump_network
@@ -91,10 +91,10 @@ def demo(
             )
             run = train(net, network, dataset, steps, seed)
             say(f"session {run.id}: {steps} steps on {PNODES} PNodes")
-            facts = Story(local, net, run, analysed, steps).tell()
-            generate_text(net, run, facts)
-            verify(local.address, facts)
-    if not summary(facts, time.monotonic() - begun):
+            results = DemoRun(local, net, run, analysed, steps).run()
+            generate_text(net, run, results)
+            verify(local.address, results)
+    if not summary(results, time.monotonic() - begun):
         raise typer.Exit(EXIT_FAILURE)
 
 
@@ -117,60 +117,62 @@ def train(net: Client, network: str, dataset: str, steps: int, seed: int) -> Run
     )
 
 
-def generate_text(net: Client, run: Run, facts: Facts) -> None:
+def generate_text(net: Client, run: Run, results: DemoResults) -> None:
     """Generate text with the last commit on the remaining PNodes."""
     from dcnr.devtools.faults.demo_run import PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P
 
-    if facts.text_early:
-        say(f"text with the first checkpoint: {(PROMPT + facts.text_early)!r}")
+    if results.text_early:
+        say(f"text with the first checkpoint: {(PROMPT + results.text_early)!r}")
     say("text from the model, with the last checkpoint:")
     say_generated(f"  {PROMPT}")
     for piece in net.generate(run.id, PROMPT, 2 * SAMPLE_TOKENS, TEMPERATURE, TOP_P, 1):
-        facts.text += piece
+        results.text += piece
         say_generated(piece.replace("\n", "\n  "))
     say("")
 
 
-def verify(address: str, facts: Facts) -> None:
+def verify(address: str, results: DemoResults) -> None:
     """Recompute the steps around the kill in one process and print both hashes."""
     from dcnr.cli.processes.recomputing import recompute
 
-    if facts.recorded is None:
+    if results.recorded is None:
         say("there is no checkpoint after the kill, so there is nothing to verify")
         return
-    recorded = facts.recorded
+    recorded = results.recorded
     say(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step}, the kill among them, in one process")
-    facts.verdict = recompute(address, recorded)
-    say("\n".join(facts.verdict.hashes()))
-    for difference in facts.verdict.differences[:5]:
+    results.verdict = recompute(address, recorded)
+    say("\n".join(results.verdict.hashes()))
+    for difference in results.verdict.differences[:5]:
         say(f"  {difference}")
 
 
-def summary(facts: Facts, total_s: float) -> bool:
+def summary(results: DemoResults, total_s: float) -> bool:
     """Print the summary. Returns ``True`` only if all checks passed."""
-    first, last = min(facts.losses, default=0), max(facts.losses, default=0)
-    validations = "  ".join(f"{loss:.3f} ({step})" for step, loss in facts.validations)
+    first, last = min(results.losses, default=0), max(results.losses, default=0)
+    validations = "  ".join(f"{loss:.3f} ({step})" for step, loss in results.validations)
     promises = [
         (
             "loss fell",
-            facts.loss_fell,
-            f"{facts.losses.get(first, 0.0):.3f} to {facts.losses.get(last, 0.0):.3f}; validation {validations}",
+            results.loss_fell,
+            f"{results.losses.get(first, 0.0):.3f} to {results.losses.get(last, 0.0):.3f}; validation {validations}",
         ),
         (
             "kill survived",
-            facts.survived,
-            f"PNode {facts.killed} at step {facts.killed_at_step}; back to step {facts.base_step}, "
-            f"{facts.replayed} steps replayed, {sum(p.ms for p in facts.recovery):,.0f} ms of recovery",
+            results.survived,
+            f"PNode {results.killed} at step {results.killed_at_step}; back to step {results.base_step}, "
+            f"{results.replayed} steps replayed, {sum(p.ms for p in results.recovery):,.0f} ms of recovery",
         ),
         (
             "bits equal",
-            facts.equal,
-            f"steps {facts.verdict.base_step + 1} to {facts.verdict.last_step}" if facts.verdict else "not verified",
+            results.equal,
+            f"steps {results.verdict.base_step + 1} to {results.verdict.last_step}"
+            if results.verdict
+            else "not verified",
         ),
-        ("text from the model", bool(facts.text.strip()), f"{len(facts.text)} characters"),
+        ("text from the model", bool(results.text.strip()), f"{len(results.text)} characters"),
     ]
     say("")
     print_table(("promise", "kept", "found"), ((n, "yes" if kept else "NO", found) for n, kept, found in promises))
-    speed = facts.tokens / facts.train_s if facts.train_s else 0.0
-    say(f"{last} steps in {facts.train_s:.0f} s of training, {speed:,.0f} tokens/s, {total_s:.0f} s in all")
+    speed = results.tokens / results.train_s if results.train_s else 0.0
+    say(f"{last} steps in {results.train_s:.0f} s of training, {speed:,.0f} tokens/s, {total_s:.0f} s in all")
     return all(kept for _, kept, _ in promises)

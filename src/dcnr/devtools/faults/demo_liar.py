@@ -36,15 +36,15 @@ if TYPE_CHECKING:
 
 LIAR, TRUSTED = 0, 1
 KIND = "scaled"
-STRANGERS = {LIAR: KIND, 2: "", 3: ""}
+UNTRUSTED = {LIAR: KIND, 2: "", 3: ""}
 INTERVAL = 10
 """Steps between two checkpoints."""
-TOLD_EVERY = 10
+PRINT_EVERY = 10
 """Steps between two lines with the loss."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Case:
+class Findings:
     """What has become of the liar. ``numbers`` of the PNodes, by id."""
 
     numbers: Mapping[str, int]
@@ -69,7 +69,7 @@ class Case:
         """Take an event into account, and tell it."""
         match event:
             case StepDone(step=step, loss=loss):
-                return [f"step {step}, loss {loss:.3f}"] if step % TOLD_EVERY == 0 else []
+                return [f"step {step}, loss {loss:.3f}"] if step % PRINT_EVERY == 0 else []
             case Placed(vnodes=vnodes, base_step=base):
                 start = f"from step {base + 1} on" if base else "from the initial weights on"
                 return [f"{self.names(sorted(set(vnodes.values())))} train {start}"]
@@ -86,8 +86,8 @@ class Case:
                 return [f"steps {first} to {last} are computed again without it"]
             case Finished():
                 self.finished = True
-        told = describe(event)
-        return [] if told is None else [told]
+        line = describe(event)
+        return [] if line is None else [line]
 
     def _audited(self, values: Mapping[str, Any]) -> list[str]:
         peer, first, last, auditors = values["peer"], values["first"], values["last"], values["auditors"]
@@ -117,25 +117,25 @@ def catch(steps: int, seed: int) -> bool:
     with tempfile.TemporaryDirectory(prefix="dcnr-demo-") as name:
         # The founder of this community is nobody else: the key of the user stays out of it.
         os.environ["XDG_STATE_HOME"] = name
-        case, verdict = _train(Path(name), steps, seed)
+        findings, verdict = _train(Path(name), steps, seed)
     for line in verdict.hashes():
         say(line)
     promises = [
         (
             "liar caught",
-            bool(case.auditors),
-            f"at step {case.first_wrong}, by {case.names(case.auditors)}" if case.auditors else "-",
+            bool(findings.auditors),
+            f"at step {findings.first_wrong}, by {findings.names(findings.auditors)}" if findings.auditors else "-",
         ),
-        ("nobody else accused", not case.accused, f"{case.passed} checks of correct results passed"),
+        ("nobody else accused", not findings.accused, f"{findings.passed} checks of correct results passed"),
         ("bits of an honest run", verdict.equal, f"steps {verdict.base_step + 1} to {verdict.last_step}"),
     ]
     say("")
     print_table(("promise", "kept", "found"), ((n, "yes" if kept else "NO", found) for n, kept, found in promises))
     say(f"{time.monotonic() - begun:.0f} s in all")
-    return case.finished and all(kept for _, kept, _ in promises)
+    return findings.finished and all(kept for _, kept, _ in promises)
 
 
-def _train(home: Path, steps: int, seed: int) -> tuple[Case, RecomputationVerdict]:
+def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVerdict]:
     from dcnr.cli.processes.recomputing import collect, recompute
     from dcnr.data.text import python_corpus
     from dcnr.model import templates
@@ -144,12 +144,12 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Case, RecomputationVerdic
     from dcnr.session.recipe import AdamW
 
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
-    with LocalNetwork(home / "network", 4, 1, strangers=STRANGERS) as local, connect(local.address) as net:
+    with LocalNetwork(home / "network", 4, 1, strangers=UNTRUSTED) as local, connect(local.address) as net:
         say(f"PNode {LIAR + 1} belongs to a stranger. On purpose, it {TEXTS[KIND]}")
         say(
             f"PNode {TRUSTED + 1} belongs to the founder of the network, who vouches for it. The others belong to other strangers"
         )
-        case = Case(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})
+        findings = Findings(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})
         free = [child.peer for child in local.pnodes[TRUSTED + 1 :]]
         for peer in free:
             net.drain(peer)
@@ -168,17 +168,17 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Case, RecomputationVerdic
         say(
             f"session {run.id}: {steps} steps. For each step, PNodes sign what they have received and what they have sent"
         )
-        _follow(net, run, case, free)
+        _follow(net, run, findings, free)
         say(f"computing all {steps} steps again in one process, as an honest run")
-        return case, recompute(local.address, collect(net, run))
+        return findings, recompute(local.address, collect(net, run))
 
 
-def _follow(net: Client, run: Run, case: Case, free: Sequence[str]) -> None:
+def _follow(net: Client, run: Run, findings: Findings, free: Sequence[str]) -> None:
     """Tell the session's events. ``free``: PNodes that get no work before the first placement."""
     placed = 0
     quarantined = set[str]()
     for event in run:
-        for line in case.lines(event):
+        for line in findings.lines(event):
             say(line)
         if not isinstance(event, Placed):
             continue
@@ -186,10 +186,10 @@ def _follow(net: Client, run: Run, case: Case, free: Sequence[str]) -> None:
         if placed == 1:
             for peer in free:
                 net.drain(peer, on=False)
-            say(f"{case.names(free)} have no work, so they check that of others")
+            say(f"{findings.names(free)} have no work, so they check that of others")
         for node in net.nodes():
             if node.quarantine and node.descriptor.peer not in quarantined:
                 quarantined.add(node.descriptor.peer)
                 say(
-                    f"{case.name(node.descriptor.peer)} gets no work for {node.quarantine_s / 3600:.0f} h. Its owner is told why"
+                    f"{findings.name(node.descriptor.peer)} gets no work for {node.quarantine_s / 3600:.0f} h. Its owner is told why"
                 )

@@ -50,21 +50,21 @@ POLL_INTERVAL_S = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Key:
+class KeyPress:
     """A key was pressed."""
 
     character: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended:
+class SessionEnded:
     """The session has ended; ``error`` says why if it did not finish."""
 
     error: DCNRError | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Work:
+class BackgroundResult:
     """Background work is done: ``then`` receives its result on the main thread."""
 
     then: Callable[[Any], None]
@@ -72,17 +72,17 @@ class Work:
     error: DCNRError | None
 
 
-News = SessionEvent | Key | Ended | Work | None
+QueueItem = SessionEvent | KeyPress | SessionEnded | BackgroundResult | None
 """The next item; ``None`` = nothing arrived in time."""
 
 
-class Newsroom:
+class EventQueue:
     """Threads that put news into one queue."""
 
     def __init__(self) -> None:
-        self._queue: queue.Queue[News] = queue.Queue()
+        self._queue: queue.Queue[QueueItem] = queue.Queue()
 
-    def next(self, timeout_s: float = POLL_INTERVAL_S) -> News:
+    def next(self, timeout_s: float = POLL_INTERVAL_S) -> QueueItem:
         try:
             return self._queue.get(timeout=timeout_s)
         except queue.Empty:
@@ -96,12 +96,12 @@ class Newsroom:
             try:
                 for event in run.events(after_step):
                     self._queue.put(event)
-            except DCNRError as found:
-                error = found
+            except DCNRError as failure:
+                error = failure
             except CancelledError:
                 # The client was closed, so the result is not needed any more.
                 return
-            self._queue.put(Ended(error=error))
+            self._queue.put(SessionEnded(error=error))
 
         threading.Thread(target=reading, daemon=True).start()
 
@@ -110,9 +110,9 @@ class Newsroom:
 
         def working() -> None:
             try:
-                self._queue.put(Work(then=then, result=what(), error=None))
-            except DCNRError as found:
-                self._queue.put(Work(then=then, result=None, error=found))
+                self._queue.put(BackgroundResult(then=then, result=what(), error=None))
+            except DCNRError as failure:
+                self._queue.put(BackgroundResult(then=then, result=None, error=failure))
             except CancelledError:
                 return
 
@@ -129,7 +129,7 @@ class Newsroom:
 
         def reading() -> None:
             while character := os.read(sys.stdin.fileno(), 1):
-                self._queue.put(Key(character=character.decode(errors="replace")))
+                self._queue.put(KeyPress(character=character.decode(errors="replace")))
 
         before = termios.tcgetattr(sys.stdin)
         tty.setcbreak(sys.stdin)
@@ -141,7 +141,7 @@ class Newsroom:
 
 
 @dataclass(slots=True, kw_only=True)
-class Facts:
+class DemoResults:
     """The results for the summary."""
 
     losses: dict[int, float] = field(default_factory=dict)
@@ -177,14 +177,14 @@ class Facts:
         return self.verdict is not None and self.verdict.equal
 
 
-class Story:
+class DemoRun:
     """Follows a session to its end, kills a PNode halfway, and records the results."""
 
     def __init__(self, local: LocalNetwork, net: Client, run: Run, network: Network, steps: int) -> None:
         self._local, self._net, self._run, self._network = local, net, run, network
-        self._news = Newsroom()
+        self._events = EventQueue()
         self._meter = Meter(steps)
-        self._teller = EventFormatter(Verbose.on)
+        self._formatter = EventFormatter(Verbose.on)
         self._rows = [
             PNodeRow(number=number, peer=child.peer, pid=child.pid) for number, child in enumerate(local.pnodes, 1)
         ]
@@ -196,68 +196,68 @@ class Story:
         self._polled_at = -math.inf
         self._ended = False
         self._pending = 0
-        self.facts = Facts()
+        self.results = DemoResults()
 
-    def tell(self) -> Facts:
+    def run(self) -> DemoResults:
         """Run until the session has ended and all background work is done. Raises the error if the session fails."""
         begun = time.monotonic()
-        self._news.follow(self._run)
-        with self._screen, self._news.keys() as keyboard:
+        self._events.follow(self._run)
+        with self._screen, self._events.keys() as keyboard:
             self._keyboard = keyboard
             while not self._ended or self._pending:
                 self._hint()
                 self._poll()
-                match self._news.next():
-                    case Key(character=character):
+                match self._events.next():
+                    case KeyPress(character=character):
                         self._key(character)
-                    case Ended(error=None):
+                    case SessionEnded(error=None):
                         self._ended = True
-                        self.facts.train_s = time.monotonic() - begun
-                    case Ended(error=DCNRError() as error):
+                        self.results.train_s = time.monotonic() - begun
+                    case SessionEnded(error=DCNRError() as error):
                         raise error
-                    case Work(error=DCNRError() as error):
+                    case BackgroundResult(error=DCNRError() as error):
                         self._pending -= 1
                         self._screen.line(f"could not: {error}", "red")
-                    case Work(then=then, result=result):
+                    case BackgroundResult(then=then, result=result):
                         self._pending -= 1
                         then(result)
                     case SessionEvent() as event:
                         self._event(event)
                     case _:
                         pass
-        return self.facts
+        return self.results
 
     def _background(self, what: Callable[[], Any], then: Callable[[Any], None]) -> None:
         self._pending += 1
-        self._news.work(what, then)
+        self._events.work(what, then)
 
     # --- events --------------------------------------------------------------------------------------------
 
     def _event(self, event: SessionEvent) -> None:
         self._meter.take(event)
-        facts = self.facts
+        results = self.results
         match event:
             case StepDone():
-                facts.losses[event.step] = event.loss
-                facts.tokens += event.tokens
+                results.losses[event.step] = event.loss
+                results.tokens += event.tokens
                 self._screen.stepped()
-                if event.step >= self._meter.steps // 2 and facts.killed is None:
+                if event.step >= self._meter.steps // 2 and results.killed is None:
                     self._kill(self._busiest())
             case Placed():
                 self._placed(event)
             case RecoveryPhase():
-                facts.recovery.append(event)
+                results.recovery.append(event)
             case Replaying():
-                facts.replayed = event.last - event.first + 1
+                results.replayed = event.last - event.first + 1
             case Evaluated():
-                facts.validations.append((event.step, event.loss))
+                results.validations.append((event.step, event.loss))
             case CheckpointCommitted():
                 self._committed(event)
             case Finished():
-                facts.finished = True
+                results.finished = True
             case _:
                 pass
-        for line in self._teller.lines(event):
+        for line in self._formatter.lines(event):
             style = "bold yellow" if isinstance(event, RecoveryPhase | Replaying) else "dim"
             self._screen.line(self._numbered(line), style)
 
@@ -276,16 +276,16 @@ class Story:
         for row in self._rows:
             row.vnodes = by_peer.get(row.peer, [])
             row.segments = hosts.count(row.peer)
-        if self.facts.killed is not None and not self.facts.placed_again:
-            self.facts.placed_again = True
-            self.facts.base_step = event.base_step
+        if self.results.killed is not None and not self.results.placed_again:
+            self.results.placed_again = True
+            self.results.base_step = event.base_step
         self._screen.moved()
 
     def _committed(self, event: CheckpointCommitted) -> None:
         if not self._sampled:
             self._sampled = True
             self._background(self._sample, self._early)
-        if self.facts.placed_again and not self._collecting and event.step > self.facts.base_step:
+        if self.results.placed_again and not self._collecting and event.step > self.results.base_step:
             # Collect now, while the commit before the kill is stored: older ones are deleted as training continues.
             self._collecting = True
             self._background(lambda: self._collect(event.step), self._collected)
@@ -293,16 +293,16 @@ class Story:
     def _collect(self, step: int) -> RecordedSteps:
         from dcnr.cli.processes.recomputing import collect
 
-        return collect(self._net, self._run, self.facts.base_step, step)
+        return collect(self._net, self._run, self.results.base_step, step)
 
     def _collected(self, recorded: RecordedSteps) -> None:
-        self.facts.recorded = recorded
+        self.results.recorded = recorded
 
     def _sample(self) -> str:
         return "".join(self._net.generate(self._run.id, PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P, 1))
 
     def _early(self, text: str) -> None:
-        self.facts.text_early = text
+        self.results.text_early = text
 
     # --- the kill ------------------------------------------------------------------------------------------
 
@@ -310,18 +310,18 @@ class Story:
         return max(self._rows, key=lambda row: (len(row.vnodes), -row.number))
 
     def _key(self, character: str) -> None:
-        if character == "k" and self.facts.killed is None:
+        if character == "k" and self.results.killed is None:
             self._choosing = True
         elif self._choosing and character.isdigit() and 1 <= int(character) <= len(self._rows):
             self._choosing = False
-            if self.facts.killed is None:
+            if self.results.killed is None:
                 self._kill(self._rows[int(character) - 1])
         else:
             self._choosing = False
 
     def _kill(self, row: PNodeRow) -> None:
         self._local.kill(row.number - 1)
-        self.facts.killed, self.facts.killed_at_step = row.number, self._meter.step
+        self.results.killed, self.results.killed_at_step = row.number, self._meter.step
         row.state, row.vnodes, row.segments = "dead", (), 0
         self._choosing = False
         self._screen.line(f"SIGKILL to PNode {row.number} (process {row.pid}) at step {self._meter.step}", "bold red")
@@ -329,7 +329,7 @@ class Story:
     def _hint(self) -> None:
         if self._choosing:
             self._screen.hint = f"which PNode should be killed? 1 to {len(self._rows)}"
-        elif self._keyboard and self.facts.killed is None:
+        elif self._keyboard and self.results.killed is None:
             self._screen.hint = (
                 f"press k and a number to kill a PNode; otherwise PNode {self._busiest().number} is killed halfway"
             )

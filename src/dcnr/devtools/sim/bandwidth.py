@@ -23,13 +23,13 @@ from dcnr.machine import Download, Obtain, Upload
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Line:
+class Bandwidth:
     up_bytes_per_s: float
     down_bytes_per_s: float
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
-class Transfer:
+class ObjectTransfer:
     """``then`` hears whether all bytes have arrived."""
 
     source: str
@@ -53,13 +53,13 @@ def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[
         bottleneck = np.ones(len(speeds), bool)
         bottleneck[up[equal[down] < equal[up]]] = bottleneck[down[equal[up] < equal[down]]] = False
         fixed = bottleneck[up] | bottleneck[down]
-        found = shares[open[fixed]] = np.minimum(equal[up[fixed]], equal[down[fixed]])
-        free -= by_direction(open[fixed], found)
+        rates = shares[open[fixed]] = np.minimum(equal[up[fixed]], equal[down[fixed]])
+        free -= by_direction(open[fixed], rates)
         open = open[~fixed]
     return shares
 
 
-class Lines:
+class SharedBandwidth:
     """Those of all machines, by name. Shares are computed anew at most every ``pause_us``, so transfers begin and end up to that late."""
 
     def __init__(self, world: Timeline, pause_us: int) -> None:
@@ -68,8 +68,8 @@ class Lines:
         self._numbers: dict[str, int] = {}
         """Of the direction in which a machine sends. It receives in the next one."""
         self._speeds = np.zeros(0)
-        self._running: list[Transfer] = []
-        self._new: list[Transfer] = []
+        self._running: list[ObjectTransfer] = []
+        self._new: list[ObjectTransfer] = []
         self._ups, self._downs = np.zeros(0, np.intp), np.zeros(0, np.intp)
         self._left_bytes, self._shares = np.zeros(0), np.zeros(0)
         self._broken = False
@@ -77,15 +77,15 @@ class Lines:
         self._shared_us = -pause_us
         self._due_us: int | None = None
 
-    def connect(self, name: str, line: Line) -> None:
+    def connect(self, name: str, line: Bandwidth) -> None:
         self._numbers[name] = len(self._speeds)
         self._speeds = np.append(self._speeds, (line.up_bytes_per_s, line.down_bytes_per_s))
 
-    def begin(self, transfer: Transfer) -> None:
+    def begin(self, transfer: ObjectTransfer) -> None:
         self._new.append(transfer)
         self._share_at(self._world.now_us)
 
-    def end(self, transfer: Transfer) -> None:
+    def end(self, transfer: ObjectTransfer) -> None:
         """Break it off, if it has not ended."""
         if not transfer.ended:
             transfer.ended = self._broken = True
@@ -120,13 +120,15 @@ class Lines:
             self._share_at(now_us + math.ceil(1e6 * (self._left_bytes / self._shares).min()))
 
 
-class LinedDataService(DataService):
+class ThrottledDataService(DataService):
     """A data service whose objects cross lines."""
 
-    def __init__(self, world: Timeline, store: Store, network: Network, columns: Columns, lines: Lines) -> None:
+    def __init__(
+        self, world: Timeline, store: Store, network: Network, columns: Columns, lines: SharedBandwidth
+    ) -> None:
         super().__init__(world, store, network, columns, lambda process, session: None)
         self._lines = lines
-        self._open: dict[tuple[str, int], Transfer] = {}
+        self._open: dict[tuple[str, int], ObjectTransfer] = {}
         """By the process that has asked for it, and the id of the effect."""
         self.on_carried: Callable[[Process, Process, bytes, int], None] = lambda source, sink, data, size_bytes: None
 
@@ -139,7 +141,9 @@ class LinedDataService(DataService):
         key = (source if uploads else sink).name, effect.id
 
         def begin(then: Callable[[bool], None]) -> None:
-            self._open[key] = Transfer(source=source.name, sink=sink.name, size_bytes=effect.size_bytes, then=then)
+            self._open[key] = ObjectTransfer(
+                source=source.name, sink=sink.name, size_bytes=effect.size_bytes, then=then
+            )
             self._lines.begin(self._open[key])
 
         arrived = await Asked(begin)

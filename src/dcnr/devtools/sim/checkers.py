@@ -14,7 +14,7 @@ from typing import Any
 
 from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.compute import Oracle
-from dcnr.devtools.sim.liveness import Calm
+from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
@@ -42,12 +42,12 @@ _ANSWER_US = 1_000_000
 """After this time without faults, flows that have ended their work are gone. The others have the rest of the calm to go on."""
 
 
-class Watch:
+class WorldChecker:
     """The checkers of all sessions, and invariants of complete processes. Methods raise :class:`Violation`."""
 
-    def __init__(self, world: Timeline, store: Store, calm: Calm, oracles: Sequence[Oracle]) -> None:
+    def __init__(self, world: Timeline, store: Store, liveness: LivenessChecker, oracles: Sequence[Oracle]) -> None:
         self._world = world
-        self._calm = calm
+        self._liveness = liveness
         self.causes = 0
         """Number of faults so far that may cost a rollback of each affected session. The loss of an owner is not one, because
         its hosts continue."""
@@ -63,24 +63,24 @@ class Watch:
         """How often a session returned to an older state because of wrong results, or of results that nobody could check."""
         self.recomputed = 0
         """Number of states and tensors that auditors have computed again."""
-        self.sessions = [Checkers(world, store, self, oracle) for oracle in oracles]
+        self.sessions = [SessionChecker(world, store, self, oracle) for oracle in oracles]
         self._by_seed = {oracle.recipe.seed: each for oracle, each in zip(oracles, self.sessions, strict=True)}
-        self._by_id: dict[str, Checkers] = {}
+        self._by_id: dict[str, SessionChecker] = {}
         self._frames: dict[tuple[str, int, Handle], m.TensorFrame] = {}
         """Received frames that have not been consumed, by (process, life) and handle."""
-        self._age: dict[Checkers, tuple[float, str]] = {}
+        self._age: dict[SessionChecker, tuple[float, str]] = {}
         """Age of a session; that of an older one is smaller."""
-        self._waiting: dict[Checkers, tuple[str, int]] = {}
+        self._waiting: dict[SessionChecker, tuple[str, int]] = {}
         """Sessions that wait for a placement, with the (process, life) of their owner."""
-        self._overtaken: dict[Checkers, Checkers] = {}
+        self._overtaken: dict[SessionChecker, SessionChecker] = {}
         """Waiting sessions, each with a younger one that waited too and has been placed since."""
-        self._waited: dict[bytes, frozenset[Checkers]] = {}
+        self._waited: dict[bytes, frozenset[SessionChecker]] = {}
         """By log entry: the sessions that waited when its author decided on it, which may be long before it is durable."""
         self._calm_us = -1
-        self._questions: dict[Flow[object], object] = {}
+        self._awaited: dict[Flow[object], object] = {}
         """What flows waited for soon after the end of all sessions and faults."""
 
-    def differs(self, text: str, invariant: str = "Oracle") -> None:
+    def report_mismatch(self, text: str, invariant: str = "Oracle") -> None:
         """A value is not that of the undisturbed run, which is a violation unless a PNode misbehaves on purpose."""
         if not self._world.has_liars:
             raise Violation(invariant, text)
@@ -100,7 +100,7 @@ class Watch:
         self.causes += sum(causes for pnode, causes, _ in self._spared if pnode.peer in needed)
         self._spared = [spared for spared in self._spared if spared[0].peer not in needed]
 
-    def of(self, session: str) -> Checkers:
+    def of(self, session: str) -> SessionChecker:
         """Those of a session that has a record."""
         if session not in self._by_id:
             raise Violation("LogLinear", f"there is no session {session}")
@@ -110,43 +110,43 @@ class Watch:
         """A create became durable."""
         if key.endswith("/record.json"):
             session, record = SessionId(key.split("/")[1]), Record.from_bytes(data)
-            checkers = self._by_seed.get(record.recipe.seed)
-            if checkers is None or checkers in self._age:
+            checker = self._by_seed.get(record.recipe.seed)
+            if checker is None or checker in self._age:
                 raise Violation("LogLinear", f"a second session {session} has the recipe of seed {record.recipe.seed}")
-            self._by_id[session] = checkers
-            self._age[checkers] = record.age
+            self._by_id[session] = checker
+            self._age[checker] = record.age
         elif "/log/" in key:
             session = SessionId(key.split("/")[1])
-            checkers = self.of(session)
-            checkers.session = session
-            checkers.created(key, data)
+            checker = self.of(session)
+            checker.session = session
+            checker.created(key, data)
             self._charge()
-            self._calm.entry(session, checkers.log[-1], checkers.oracle.recipe)
-            self._waits_no_more(checkers, self._waited.pop(data, frozenset()))
+            self._liveness.entry(session, checker.log[-1], checker.oracle.recipe)
+            self._on_waiting_ended(checker, self._waited.pop(data, frozenset()))
 
     # --- the older first -----------------------------------------------------------------------------------
 
-    def _waits(self, process: Process, checkers: Checkers) -> None:
+    def _on_waiting(self, process: Process, checker: SessionChecker) -> None:
         """OlderFirst: of two sessions that wait at one orchestrator, the older one is placed first if both could be."""
-        other = self._overtaken.pop(checkers, None)
+        other = self._overtaken.pop(checker, None)
         # The owner remembers a refusal for up to 1.5 times this long, by its own clock and from when it arrives.
         refused_us = self._world.limits.recover_wait_s * 1.6e6
-        was_refused = self._world.now_us - checkers.refused_us <= refused_us
-        alike = other is not None and _fits_instead(checkers.oracle.recipe, other.oracle.recipe)
+        was_refused = self._world.now_us - checker.refused_us <= refused_us
+        alike = other is not None and _fits_instead(checker.oracle.recipe, other.oracle.recipe)
         if other is not None and alike and not was_refused and other not in self._waiting:
             raise Violation(
-                "OlderFirst", f"session {checkers.session} waits while the younger {other.session} is placed"
+                "OlderFirst", f"session {checker.session} waits while the younger {other.session} is placed"
             )
-        self._waiting[checkers] = (process.name, process.life)
+        self._waiting[checker] = (process.name, process.life)
 
-    def _waits_no_more(self, checkers: Checkers, waited: Collection[Checkers]) -> None:
+    def _on_waiting_ended(self, checker: SessionChecker, waited: Collection[SessionChecker]) -> None:
         """The session was placed, has ended, or has a new owner. ``waited``: the sessions that waited when this was decided."""
-        where = self._waiting.pop(checkers, None)
-        self._overtaken.pop(checkers, None)
+        where = self._waiting.pop(checker, None)
+        self._overtaken.pop(checker, None)
         for other, there in self._waiting.items():
-            older = other in waited and self._age[other] < self._age[checkers]
-            if where == there and checkers.log[-1].kind in PLACING and older:
-                self._overtaken[other] = checkers
+            older = other in waited and self._age[other] < self._age[checker]
+            if where == there and checker.log[-1].kind in PLACING and older:
+                self._overtaken[other] = checker
 
     # --- processes -----------------------------------------------------------------------------------------
 
@@ -155,11 +155,11 @@ class Watch:
         if not allowed(old, new):
             raise Violation("PhaseOrder", f"session {session} is {new} after {old}")
 
-    def durable_entry(self, key: str, tell: OnEntry) -> None:
+    def notify_entry(self, key: str, notify: OnEntry) -> None:
         if "/log/" in key:
             session = key.split("/")[1]
             log = self.of(session).log
-            tell(session, len(log), log[-1].kind.value)
+            notify(session, len(log), log[-1].kind.value)
 
     def deleted(self, key: str) -> None:
         session = key.split("/")[1] if key.startswith("sessions/") else SERVING
@@ -169,7 +169,7 @@ class Watch:
     def event(self, process: Process, event: Event) -> None:
         if not isinstance(event, Received):
             if isinstance(event, Shutdown) and process.role == "pnode":
-                self._calm.told_to_end(process)
+                self._liveness.on_shutdown(process)
             return
         message = event.message
         if isinstance(message, m.TensorFrame):
@@ -182,21 +182,21 @@ class Watch:
             account = Account.from_bytes(message.receipt.body)
             self.recomputed += len(account.states) + sum(map(len, account.sent.values()))
         elif isinstance(message, m.MoveRefused):
-            self._calm.move_refused(process, message.session)
+            self._liveness.move_refused(process, message.session)
         elif isinstance(message, m.Drain):
-            self._calm.drain(process, on=message.on)
+            self._liveness.drain(process, on=message.on)
 
     def effect(self, process: Process, effect: Effect) -> None:
         match effect:
             case Send(message=m.Heartbeat() as beat):
-                self._calm.heartbeat(process, beat)
+                self._liveness.heartbeat(process, beat)
             case Send(message=m.ServeModel()):
                 pass  # The weights of a release belong to no session.
             case Send(message=message):
                 session = getattr(message, "session", SERVING)
                 if not is_temporary(session):
                     self.of(session).sent(process, message)
-                    self._calm.sent(process, message)
+                    self._liveness.sent(process, message)
             case StoreCreate(key=key, data=entry) if "/log/" in key:
                 self._waited.setdefault(entry, frozenset(self._waiting))
             case Compute(what=Forward() | Backward() as task):
@@ -209,7 +209,7 @@ class Watch:
             case Emit(kind="waiting", session=session, data=data) if session is not None:
                 if not data["reason"]:
                     raise Violation("ClientView", f"session {session} waits without a reason")
-                self._waits(process, self.of(session))
+                self._on_waiting(process, self.of(session))
             case Emit(kind="command_refused", data=data) if data["reason"].startswith("it is not an orchestrator"):
                 # A failed attempt to connect was reported after the link had been opened from the other end.
                 if all(p.peer != data["peer"] for p in self._world.processes if p.role == "orchestrator"):
@@ -221,16 +221,16 @@ class Watch:
             case Emit(kind="quarantined", data=data) if process.role == "orchestrator":
                 self._quarantined(data["peer"], data["reason"])
             case Emit(kind="move_given_up", session=session) if session is not None:
-                self._calm.move_given_up(session)
+                self._liveness.move_given_up(session)
             case Respond(message=m.EventRecord(kind="step_done") as record):
-                self.of(record.session).told(int(json.loads(record.data)["step"]))
+                self.of(record.session).on_step_reported(int(json.loads(record.data)["step"]))
 
     def _quarantined(self, peer: str, reason: str) -> None:
         """Honest: nobody who computes correctly is accused."""
         accused = next(process for process in self._world.processes if process.peer == peer)
         if not accused.misbehave:
             raise Violation("Honest", f"{accused.name} is in quarantine: {reason}")
-        opened = max((checkers.opened for checkers in self.sessions), default=0)
+        opened = max((checker.opened for checker in self.sessions), default=0)
         self.quarantined.setdefault(accused.name, opened)
 
     def _consumed(self, process: Process, task: Forward | Backward) -> None:
@@ -247,14 +247,14 @@ class Watch:
         assert process.executor is not None
         oracle = process.executor.oracle_of(task)
         assert oracle is not None
-        checkers = self._by_seed[oracle.recipe.seed]
-        current = checkers.ticket.get((process.name, process.life), 0)
+        checker = self._by_seed[oracle.recipe.seed]
+        current = checker.ticket.get((process.name, process.life), 0)
         for edge, ref in refs.items():
             frame = self._frames.pop((process.name, process.life, ref.handle), None)
             if frame is None:
                 continue
-            if frame.session != checkers.session:
-                raise Violation("FrameFence", f"{frame} is consumed in session {checkers.session}")
+            if frame.session != checker.session:
+                raise Violation("FrameFence", f"{frame} is consumed in session {checker.session}")
             if (frame.edge, frame.direction, frame.step, frame.microbatch) != (
                 edge,
                 direction,
@@ -293,35 +293,35 @@ class Watch:
         """All sessions have ended, and there was no fault since then."""
         if since_us != self._calm_us and self._world.now_us >= since_us + _ANSWER_US:
             self._calm_us = since_us
-            self._questions = {flow: _question(flow) for _, flow in self._flows()}
+            self._awaited = {flow: _awaited_by(flow) for _, flow in self._flows()}
 
     def _flows(self) -> list[tuple[Process, Any]]:
         return [(p, flow) for p in self._world.live_processes() for flow in getattr(p.machine, "flows", ())]
 
-    def unanswered(self) -> list[tuple[Process, Any]]:
+    def stuck_flows(self) -> list[tuple[Process, Any]]:
         """Flows that still wait for what they waited for when the calm began. The answer may be on its way."""
         return [
             (process, flow)
             for process, flow in self._flows()
-            if self._questions.get(flow) is (question := _question(flow)) and not isinstance(question, Sleep)
+            if self._awaited.get(flow) is (awaited := _awaited_by(flow)) and not isinstance(awaited, Sleep)
         ]
 
     def at_end(self) -> None:
         """Called after the end of all sessions, when nothing happens any more."""
         wrong = self.wrong
-        for checkers in self.sessions:
-            for base in checkers.state.commits[-1:]:
-                checkers.restorable(base)
+        for checker in self.sessions:
+            for base in checker.state.commits[-1:]:
+                checker.restorable(base)
                 self.wrong_at_end = self.wrong - wrong
-            kept = [p.name for p in self._world.live_processes() if any(s == checkers.session for s, _ in p.guarded)]
-            told = (
-                checkers.state.status == "finished"
-                and checkers.acquires == 1
+            kept = [p.name for p in self._world.live_processes() if any(s == checker.session for s, _ in p.guarded)]
+            holders_were_told = (
+                checker.state.status == "finished"
+                and checker.acquires == 1
                 and all(p.boot == 1 for p in self._world.processes)
             )
-            if kept and told:
-                raise Violation("ShelfBounded", f"{kept} keep states of session {checkers.session}, which is finished")
-        for process, flow in self.unanswered():
+            if kept and holders_were_told:
+                raise Violation("ShelfBounded", f"{kept} keep states of session {checker.session}, which is finished")
+        for process, flow in self.stuck_flows():
             raise Violation(
                 "BoundedConserved", f"{process.name} waits in {flow.__qualname__} for an answer that does not come"
             )
@@ -336,20 +336,20 @@ def _fits_instead(older: Recipe, younger: Recipe) -> bool:
     return older.rows == younger.rows and older.delay <= younger.delay
 
 
-def _question(flow: Any) -> object:
+def _awaited_by(flow: Any) -> object:
     """What a flow waits for."""
     while isinstance(flow, Coroutine):
         flow = flow.cr_await  # type: ignore[attr-defined]
     return flow.gi_frame.f_locals["self"]
 
 
-class Checkers:
+class SessionChecker:
     """One session's invariants. Methods raise :class:`Violation`."""
 
-    def __init__(self, world: Timeline, store: Store, watch: Watch, oracle: Oracle) -> None:
+    def __init__(self, world: Timeline, store: Store, world_checker: WorldChecker, oracle: Oracle) -> None:
         self._world = world
         self._store = store
-        self._watch = watch
+        self._world_checker = world_checker
         self.oracle = self._oracle = oracle
         self.log: list[Entry] = []
         self.state = SessionState()
@@ -357,9 +357,9 @@ class Checkers:
         """Since it has a log."""
         self.manifests: dict[Sha256, CheckpointManifest] = {}
         self.rollbacks = 0
-        self._told = 0
+        self._reported_step = 0
         """The newest step that was reported to clients."""
-        self._begun = 0
+        self._begun_step = 0
         """The newest step that was begun in the current placement, or its base."""
         self.moves = 0
         self.marks_used = 0
@@ -374,7 +374,7 @@ class Checkers:
         self.ticket: dict[tuple[str, int], int] = {}
         """(process, life) to the instance of the newest ticket it acknowledged."""
         self._open: dict[tuple[int, int], set[int]] = {}
-        self._open_of = 0
+        self._open_instance = 0
         self._done_before: dict[int, frozenset[int]] = {}
         self.opened = 0
         """The newest step that was opened."""
@@ -418,7 +418,7 @@ class Checkers:
             case Kind.ACQUIRE:
                 self._acquires[entry.index] = entry
                 if before.owner != entry.author:  # It cannot know of steps that an earlier rollback has withdrawn.
-                    self._told = min(self._told, self._begun)
+                    self._reported_step = min(self._reported_step, self._begun_step)
             case Kind.PLACE | Kind.ROLLBACK | Kind.MOVE:
                 self._placed(entry)
             case Kind.COMMIT:
@@ -427,23 +427,23 @@ class Checkers:
     def _placed(self, entry: Entry) -> None:
         if entry.kind is Kind.ROLLBACK:
             self.rollbacks += 1
-            causes = self._watch.causes + self._no_room
+            causes = self._world_checker.causes + self._no_room
             # A PNode that misbehaves may have less memory than it announced, and what it has done is undone when it is found.
             if self.rollbacks > causes and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
         if entry.kind is Kind.MOVE:
             self.moves += 1
             # After a wrong result, steps that were told are computed again.
-            if self.state.base.step < self._told and not self._world.has_liars:
+            if self.state.base.step < self._reported_step and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
         missing = [v for v in self._oracle.network.order if v not in self.state.placement]
         if missing:
             raise Violation("LogLinear", f"{entry.kind} at {entry.index} does not place {missing}")
         if self.state.base.manifest is not None and self.state.base.manifest not in self.manifests:
-            self._marked(self.state.base)
-        self._placements[entry.index], self._begun = self.state, self.state.base.step
+            self._check_peer_snapshot(self.state.base)
+        self._placements[entry.index], self._begun_step = self.state, self.state.base.step
 
-    def _marked(self, base: Base) -> None:
+    def _check_peer_snapshot(self, base: Base) -> None:
         """Check that an uncommitted base is newer than every commit, and that PNodes have its states, equal to the oracle's."""
         assert self.session is not None
         assert base.manifest is not None
@@ -457,7 +457,7 @@ class Checkers:
         newest = self.state.newest()
         for vnode in self._oracle.kernels.stateful:
             version = self._oracle.version(vnode, base.step)
-            right = self._oracle.stored(vnode, base.step).to_bytes()
+            expected = self._oracle.stored(vnode, base.step).to_bytes()
             stored = manifest.states.get(vnode)
             if stored is None:
                 if vnode in self._oracle.kernels.updated:
@@ -466,22 +466,22 @@ class Checkers:
             # A VNode that is never updated may have the object of the release with which the session began.
             released = () if vnode in self._oracle.kernels.updated else (releases.weights(self._oracle)[vnode],)
             if (
-                stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (right, *released))
+                stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (expected, *released))
                 or stored.version != version
             ):
-                self._watch.differs(f"state of {vnode} in base {base} is not the oracle's")
+                self._world_checker.report_mismatch(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
-            having = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
-            if vnode in self._oracle.kernels.updated and not having:
+            holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
+            if vnode in self._oracle.kernels.updated and not holders:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
             keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}
             for process in self._world.live_processes():
-                if (process.peer, process.incarnation) in keepers and process not in having:
+                if (process.peer, process.incarnation) in keepers and process not in holders:
                     raise Violation(
                         "CheckpointAtomic", f"{process.name} has deleted the state of {vnode} of base {base}"
                     )
         if manifest.losses != tuple((t, self._oracle.loss(t)) for t in range(newest.step + 1, base.step + 1)):
-            self._watch.differs(f"losses of base {base} are {manifest.losses}")
+            self._world_checker.report_mismatch(f"losses of base {base} are {manifest.losses}")
         self.marks_used += 1
 
     @property
@@ -519,7 +519,9 @@ class Checkers:
             raise Violation("CheckpointAtomic", f"manifest {base.step} after {previous.step} has losses of {steps}")
         for step, loss in manifest.losses:
             if loss != self._oracle.loss(step):
-                self._watch.differs(f"loss of step {step} in a manifest is {loss!r}, not {self._oracle.loss(step)!r}")
+                self._world_checker.report_mismatch(
+                    f"loss of step {step} in a manifest is {loss!r}, not {self._oracle.loss(step)!r}"
+                )
 
     def restorable(self, base: Base) -> None:
         """Check that all objects of a commit, except those damaged by a fault, exist and equal the oracle's states."""
@@ -536,9 +538,11 @@ class Checkers:
             if data is None or hashlib.sha256(data).hexdigest() != stored.sha256:
                 raise Violation("CheckpointAtomic", f"state of {vnode} in Commit({base.step}) is missing or damaged")
             version = self._oracle.version(vnode, base.step)
-            right = self._oracle.stored(vnode, base.step).to_bytes()
-            if data != right or stored.version != version:
-                self._watch.differs(f"state of {vnode} in Commit({base.step}) is not the oracle's: {data!r}")
+            expected = self._oracle.stored(vnode, base.step).to_bytes()
+            if data != expected or stored.version != version:
+                self._world_checker.report_mismatch(
+                    f"state of {vnode} in Commit({base.step}) is not the oracle's: {data!r}"
+                )
 
     def deleted(self, key: str) -> None:
         """Check that no object of a valid commit or of the base is deleted, unless the session is."""
@@ -556,26 +560,26 @@ class Checkers:
 
     def done(self, message: m.Done) -> None:
         """Called when an orchestrator receives a message."""
-        if message.instance == self._open_of:
+        if message.instance == self._open_instance:
             done = self._open.get((message.step, message.microbatch))
             if done is not None:
                 done |= {message.segment, *self._done_before.get(message.segment, ())}
                 if len(done) == len(self._done_before):
                     del self._open[message.step, message.microbatch]
 
-    def told(self, step: int) -> None:
+    def on_step_reported(self, step: int) -> None:
         """Called when a step is reported to a client as done."""
-        self._told = max(self._told, step)
+        self._reported_step = max(self._reported_step, step)
         behind = [v for v in self._oracle.kernels.updated if self.versions.get(v, 0) < step]
         if behind:
             raise Violation("ClientView", f"StepDone({step}) while {behind} have not updated")
 
     def sent(self, process: Process, message: Any) -> None:
         for each in message.reports() if isinstance(message, m.ReportBatch) else (message,):
-            self._named(each)
+            self._check_references(each)
             self._sent(process, each)
 
-    def _named(self, message: Any) -> None:
+    def _check_references(self, message: Any) -> None:
         """Check that the log entries to which a message refers are durable."""
         epoch = getattr(message, "epoch", None)
         if epoch is not None and epoch not in self._acquires:
@@ -588,27 +592,29 @@ class Checkers:
     def _sent(self, process: Process, message: Any) -> None:
         oracle = self._oracle
         if isinstance(message, m.OpenMicrobatch | m.Work):
-            self._begun = max(self._begun, message.step)
+            self._begun_step = max(self._begun_step, message.step)
         match message:
             case m.TensorFrame():
                 oracle.state(message.step)
                 key = (message.edge, message.direction, message.step, message.microbatch)
                 if message.tensor.digest != oracle.tensors[key]:
-                    self._watch.differs(f"frame {key} carries {message.tensor.digest}, not {oracle.tensors[key]}")
+                    self._world_checker.report_mismatch(
+                        f"frame {key} carries {message.tensor.digest}, not {oracle.tensors[key]}"
+                    )
             case m.Loss():
                 oracle.state(message.step)
                 expected = oracle.losses[message.vnode, message.step, message.microbatch]
                 if message.loss != expected:
-                    self._watch.differs(f"{message} is not {expected!r}")
+                    self._world_checker.report_mismatch(f"{message} is not {expected!r}")
             case m.StepSummaries():
                 oracle.state(message.step)
                 for s in message.summaries:
                     if s.grad_sq != oracle.grad_squares[s.vnode, message.step]:
-                        self._watch.differs(f"{s} of step {message.step} is not the oracle's")
+                        self._world_checker.report_mismatch(f"{s} of step {message.step} is not the oracle's")
             case m.StepClose():
                 oracle.state(message.step)
                 if message.grad_scale != oracle.scales[message.step]:
-                    self._watch.differs(
+                    self._world_checker.report_mismatch(
                         f"StepClose({message.step}) has {message.grad_scale!r}, not {oracle.scales[message.step]!r}",
                     )
             case m.TicketAnswer(accepted=True):
@@ -617,7 +623,7 @@ class Checkers:
                 self.refused_us = self._world.now_us
                 # Another session may have used the memory meanwhile. With a single session, no PNode may get more than fits.
                 no_room = missing > 0 or bool(self._oracle.recipe.gradient_bits)  # It updates one model at a time.
-                self._no_room += no_room and len(self._watch.sessions) > 1
+                self._no_room += no_room and len(self._world_checker.sessions) > 1
             case m.OpenMicrobatch():
                 self._opened(message)
             case m.Work(epoch=epoch) if epoch == self.state.epoch and self._gathered == self.state.instance:
@@ -643,15 +649,15 @@ class Checkers:
 
     def _opened(self, message: m.OpenMicrobatch) -> None:
         """BoundedConserved: never more open microbatches than the window."""
-        if message.instance != self._open_of:
-            self._open_of, self._open = message.instance, {}
+        if message.instance != self._open_instance:
+            self._open_instance, self._open = message.instance, {}
             placement = {v: str(s.peer) for v, s in self._placements[message.instance].placement.items()}
             self._done_before = done_before(self._oracle.network.segments(placement))
-            self._ever: set[tuple[int, int]] = set()
+            self._ever_opened: set[tuple[int, int]] = set()
         key = (message.step, message.microbatch)
         self.opened = max(self.opened, message.step)
-        if key not in self._ever:
-            self._ever.add(key)
+        if key not in self._ever_opened:
+            self._ever_opened.add(key)
             self._open[key] = set()
         window = self._placements[message.instance].window
         if len(self._open) > window:

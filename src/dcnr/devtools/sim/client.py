@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from dcnr.devtools.sim.checkers import Checkers
+from dcnr.devtools.sim.checkers import SessionChecker
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
@@ -18,7 +18,7 @@ _RETRY_US = 400_000
 _TIMEOUT_US = 30_000_000
 
 
-class Client:
+class TrainingClient:
     """One user. ``ended`` is the kind of the event that ended the session, empty before."""
 
     def __init__(
@@ -27,9 +27,9 @@ class Client:
         orchestrators: list[Process],
         definition: bytes,
         dataset: DatasetId,
-        checkers: Checkers,
+        checkers: SessionChecker,
         nonce: str = "the-only-session",
-        asked: int = 0,
+        first_orchestrator: int = 0,
         init_from: str = "",
     ) -> None:
         """``checkers``: those of the session that it will create. ``asked``: the first orchestrator that it uses. ``init_from``: a release
@@ -37,7 +37,7 @@ class Client:
         self._world = world
         self.checkers = checkers
         self._orchestrators = orchestrators
-        self._asked = asked
+        self._in_use = first_orchestrator
         """The orchestrator in use. If it does not answer or is not the owner, the next one is used."""
         self._definition = definition
         self._nonce = nonce
@@ -94,10 +94,10 @@ class Client:
         world, orchestrator = self._world, self._orchestrator
         settled = [False]
 
-        def again() -> None:
+        def retry() -> None:
             if not settled[0]:
                 settled[0] = True
-                self._asked += 1
+                self._in_use += 1
                 world.after(_RETRY_US, lambda: self._call(message, then))
 
         def answer(reply: Any) -> None:
@@ -110,28 +110,28 @@ class Client:
                 settled[0] = True
             elif isinstance(reply, m.Refusal):
                 world.line(None, f"client is refused {type(message).__name__}: {reply.kind}: {reply.reason}")
-                passing = ("Unavailable", "Unreachable", "NotOwner", "NoCapacity", "StoreUnavailable", "StoreError")
-                if reply.kind not in passing:
+                transient = ("Unavailable", "Unreachable", "NotOwner", "NoCapacity", "StoreUnavailable", "StoreError")
+                if reply.kind not in transient:
                     raise Violation("ClientView", f"{type(message).__name__} is refused: {reply.kind}: {reply.reason}")
-                again()
+                retry()
             else:
                 settled[0] = True
                 then(reply)
 
         def arrive() -> None:
             if orchestrator.machine is None:
-                again()
+                retry()
             else:
                 world.request(
                     orchestrator, message, lambda reply, last: world.after(self._latency(), lambda: answer(reply))
                 )
 
         world.after(self._latency(), arrive)
-        world.after(_TIMEOUT_US, again)
+        world.after(_TIMEOUT_US, retry)
 
     @property
     def _orchestrator(self) -> Process:
-        return self._orchestrators[self._asked % len(self._orchestrators)]
+        return self._orchestrators[self._in_use % len(self._orchestrators)]
 
     def _latency(self) -> int:
         return self._world.network.latency("client", self._orchestrator.name)
@@ -157,17 +157,17 @@ class Client:
             if isinstance(reply, m.EventRecord):
                 self._event(reply, order)
             if last and not self.ended:
-                again()
+                retry()
 
-        def again() -> None:
+        def retry() -> None:
             if stream == self._stream and not self.ended:
                 self._stream += 1
-                self._asked += 1
+                self._in_use += 1
                 world.after(_RETRY_US, self._follow)
 
         def arrive() -> None:
             if orchestrator.machine is None:
-                again()
+                retry()
             else:
                 world.request(orchestrator, m.FollowSession(session=self._session, after_step=self.seen), receive)
 
@@ -175,7 +175,7 @@ class Client:
 
     def _event(self, record: m.EventRecord, order: list[int]) -> None:
         """ClientView: steps once each and in order with the oracle's loss; indexes durable and ascending."""
-        oracle, differs = self._oracle, self._world.watch.differs
+        oracle, mismatch = self._oracle, self._world.checker.report_mismatch
         event = parse(record.kind, record.data)
         self.events.append(record.kind)
         if isinstance(event, StepDone):
@@ -185,18 +185,18 @@ class Client:
                 raise Violation("ClientView", f"StepDone({event.step}) is told after {self.seen}")
             expected = oracle.loss(event.step)
             if event.loss != expected:
-                differs(f"StepDone({event.step}) has loss {event.loss!r}, not {expected!r}", "ClientView")
+                mismatch(f"StepDone({event.step}) has loss {event.loss!r}, not {expected!r}", "ClientView")
             scale = oracle.scales[event.step]
             if event.grad_scale != scale:
-                differs(f"StepDone({event.step}) has scale {event.grad_scale!r}, not {scale!r}", "ClientView")
+                mismatch(f"StepDone({event.step}) has scale {event.grad_scale!r}, not {scale!r}", "ClientView")
             self.seen = event.step
         elif isinstance(event, Evaluated):
             expected, accuracies = oracle.evaluation(event.step, event.rows)
             if event.loss != expected:
-                differs(f"Evaluated({event.step}) has loss {event.loss!r}, not {expected!r}", "ClientView")
-            found = tuple(share for share in (event.accuracy, event.top_k_accuracy) if share is not None)
-            if found != accuracies:
-                differs(f"Evaluated({event.step}) has accuracies {found}, not {accuracies}", "ClientView")
+                mismatch(f"Evaluated({event.step}) has loss {event.loss!r}, not {expected!r}", "ClientView")
+            reported = tuple(share for share in (event.accuracy, event.top_k_accuracy) if share is not None)
+            if reported != accuracies:
+                mismatch(f"Evaluated({event.step}) has accuracies {reported}, not {accuracies}", "ClientView")
         elif isinstance(event, Placed | CheckpointCommitted | ExactnessLost):
             if not 1 <= event.index <= len(self.checkers.log):
                 raise Violation("ClientView", f"{record.kind} names index {event.index}, which is not durable")

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
-from dcnr.devtools.sim.process import Start
+from dcnr.devtools.sim.process import StartArguments
 from dcnr.ids import PeerId, Sha256
 from dcnr.membership.community import ORCHESTRATOR, Community
 from dcnr.membership.gossip import Presence
@@ -55,13 +55,13 @@ CHARTER = Charter(
 
 def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
     """Objects of the store by which each of these PNodes has another trusted operator."""
-    found = {}
+    objects = {}
     for number, (peer, operator) in enumerate(zip(peers, OPERATORS, strict=False), start=1):
         certificate = OperatorCertificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
         signed = sign(operator, CERTIFICATE, certificate.to_bytes())
         parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}
-        found[certificate_key(number)] = json_bytes(parts)
-    return found
+        objects[certificate_key(number)] = json_bytes(parts)
+    return objects
 
 
 def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
@@ -69,7 +69,7 @@ def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
     return {member_key(peer): f"{signer_of(peer).key.hex()} ".encode() for peer in peers}
 
 
-def member(start: Start) -> dict[str, Any]:
+def member(start: StartArguments) -> dict[str, Any]:
     """What makes a PNode a member."""
     return _member(start, "pnode", signer_of(start.peer))
 
@@ -78,11 +78,11 @@ def signer_of(pnode: PeerId) -> Signer:
     return Signer(hashlib.blake2b(pnode.encode(), digest_size=32).digest())
 
 
-def orchestrator(start: Start) -> dict[str, Any]:
+def orchestrator(start: StartArguments) -> dict[str, Any]:
     return {**_member(start, ORCHESTRATOR, ORCHESTRATORS), "signer": ORCHESTRATORS}
 
 
-def _member(start: Start, role: str, signer: Signer) -> dict[str, Any]:
+def _member(start: StartArguments, role: str, signer: Signer) -> dict[str, Any]:
     charters = Charters(id_of(CHARTER), lambda payload: (payload, frozenset({_GOVERNOR})))
     charters.offer((CHARTER,))
     record = PeerRecord(

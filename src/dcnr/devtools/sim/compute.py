@@ -1,7 +1,7 @@
 """Replaces arithmetic by hash chains. The digests depend on everything on which the real kernels depend.
 
 A digest represents the bits of a tensor. There is one formula per VNode and none per segment, so that digests do not depend
-on the split of the network. :class:`Kernels` has these formulas. The simulated worker uses them task by task, and the
+on the split of the network. :class:`HashKernels` has these formulas. The simulated worker uses them task by task, and the
 :class:`Oracle` in one loop.
 """
 
@@ -29,8 +29,8 @@ NAN = "~"
 def digest(*parts: object) -> Digest:
     """32 hexadecimal characters that depend on every part and on their order. What is computed from NaN is NaN."""
     text = "\x1f".join(map(str, parts))
-    found = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
-    return NAN + found[1:] if NAN in text else found
+    hexdigest = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+    return NAN + hexdigest[1:] if NAN in text else hexdigest
 
 
 def total(parts: Sequence[Digest]) -> Digest:
@@ -75,7 +75,7 @@ class State:
         )
 
 
-class Kernels:
+class HashKernels:
     """The formulas of one network."""
 
     def __init__(self, network: Network, seed: int) -> None:
@@ -162,7 +162,7 @@ class Kernels:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rows:
+class DatasetInfo:
     """The properties of a dataset that sessions of a simulation use."""
 
     dataset: DatasetId
@@ -170,7 +170,7 @@ class Rows:
 
 
 @dataclass(slots=True)
-class _Passed:
+class _ForwardPass:
     """A forward pass of the whole network."""
 
     edges: dict[int, Digest] = field(default_factory=dict)
@@ -184,9 +184,9 @@ class _Passed:
 class Oracle:
     """Computes the complete run without processes or failures. Steps are computed when they are first needed."""
 
-    def __init__(self, network: Network, recipe: Recipe, rows: Rows) -> None:
+    def __init__(self, network: Network, recipe: Recipe, rows: DatasetInfo) -> None:
         self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
-        self.kernels = Kernels(self.network, recipe.seed)
+        self.kernels = HashKernels(self.network, recipe.seed)
         self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]
         self.tensors: dict[tuple[int, Direction, int, int], Digest] = {}
         """(edge, direction, step, microbatch) to the digest of the tensor."""
@@ -281,10 +281,10 @@ class Oracle:
 
     def _forward(
         self, weights: Mapping[VNodeId, Digest], split: str, rows: Sequence[int], step: int, first_row: int
-    ) -> _Passed:
+    ) -> _ForwardPass:
         network, kernels, dataset = self.network, self.kernels, self.rows.dataset
         entering = {(i.node_id, i.slot_id): i.column for i in network.definition.inputs}
-        passed = _Passed()
+        passed = _ForwardPass()
         for vnode in network.order:
             info = network.vnodes[vnode]
             inputs = [

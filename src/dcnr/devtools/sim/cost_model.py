@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.worker import ComputeError
+from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
@@ -29,7 +29,7 @@ def _version(step: int) -> str:
     return f"{step:064x}"
 
 
-class Sizes:
+class CostModel:
     """What all processes of a session have in common."""
 
     def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts) -> None:
@@ -47,26 +47,26 @@ class Sizes:
             self.state_bytes[vnode] = need.snapshot + recipe.delay * info.parameter_bytes
 
 
-class SizeExecutor:
+class CostModelExecutor:
     """One per process life."""
 
-    def __init__(self, process: Process, sizes: Sizes) -> None:
+    def __init__(self, process: Process, sizes: CostModel) -> None:
         self._process = process
-        self._sizes = sizes
+        self._model = sizes
         self._session = SessionId("")
         self._open(-1)
 
     def _open(self, step: int) -> None:
         self._waiting: defaultdict[int, set[int]] = defaultdict(set)
         self._sums: defaultdict[int, set[int]] = defaultdict(set)
-        self._now_after(step)
+        self._advance_to(step)
 
-    def _now_after(self, step: int) -> None:
+    def _advance_to(self, step: int) -> None:
         self.step = step
         self._gathered: dict[int, set[int]] = {}
 
     def seconds(self, task: Any) -> float:
-        costs = self._sizes.costs
+        costs = self._model.costs
         match task:
             case t.Microbatch():
                 gflop = costs.microbatch_gflop
@@ -83,22 +83,22 @@ class SizeExecutor:
         return gflop / self._process.capabilities.gflops
 
     def execute(self, task: Any) -> Any:
-        """Raises :class:`ComputeError` if the real process would fail."""
-        costs = self._sizes.costs
+        """Raises :class:`KernelError` if the real process would fail."""
+        costs = self._model.costs
         match task:
             case t.Open(session=session, step=step, weights=weights):
                 self._session = session
                 self._read(weights)
                 self._open(step)
-                earlier = _version(max(step - self._sizes.delay, 0))
-                return t.Opened(columns=self._sizes.columns, version=_version(step), earlier=earlier, seconds=0.0)
+                earlier = _version(max(step - self._model.delay, 0))
+                return t.Opened(columns=self._model.columns, version=_version(step), earlier=earlier, seconds=0.0)
             case t.Close():
                 self._open(-1)
                 return t.Closed()
             case t.Microbatch(step=step, microbatch=microbatch):
-                self._expect(step, self._sizes.delay)
+                self._expect(step, self._model.delay)
                 self._waiting[step].add(microbatch)
-                return t.MicrobatchDone(losses=self._sizes.losses, squares=(), finite=True, seconds=self.seconds(task))
+                return t.MicrobatchDone(losses=self._model.losses, squares=(), finite=True, seconds=self.seconds(task))
             case t.Credit(step=step, microbatches=microbatches, dropped=dropped):
                 self._sums[step] |= self._waiting[step].intersection(microbatches)
                 self._waiting[step].difference_update(microbatches, dropped)
@@ -124,9 +124,9 @@ class SizeExecutor:
                 return t.Gathered(microbatches=len(gathered))
             case t.UpdateModel(step=step, slices=slices):
                 self._expect(step)
-                if {len(each) for each in self._gathered.values()} != {self._sizes.microbatches}:
-                    raise ComputeError(f"microbatches of step {step} are missing")
-                self._now_after(step)
+                if {len(each) for each in self._gathered.values()} != {self._model.microbatches}:
+                    raise KernelError(f"microbatches of step {step} are missing")
+                self._advance_to(step)
                 return t.ModelUpdated(
                     update=self._write_slices(UPDATE, slices, costs.update_bytes),
                     version=_version(step),
@@ -138,12 +138,12 @@ class SizeExecutor:
             case t.ApplyUpdate(step=step, slices=slices):
                 self._expect(step)
                 self._read(slices)
-                self._now_after(step)
+                self._advance_to(step)
                 return t.Applied(seconds=self.seconds(task))
             case t.WriteWeights(slices=slices):
-                return self._write_slices(WEIGHTS, slices, self._sizes.weights_bytes)
+                return self._write_slices(WEIGHTS, slices, self._model.weights_bytes)
             case t.WriteStates(vnodes=vnodes):
-                sizes = self._sizes.state_bytes
+                sizes = self._model.state_bytes
                 states = ((v, self._write(self._session, f"{STATE} {self.step} {v}"), sizes[v]) for v in vnodes)
                 return t.StatesWritten(states=tuple(states))
             case _:
@@ -151,13 +151,13 @@ class SizeExecutor:
 
     def _expect(self, step: int, ahead: int = 0) -> None:
         if not self.step < step <= self.step + 1 + ahead:
-            raise ComputeError(f"the weights are those after step {self.step}, not for step {step}")
+            raise KernelError(f"the weights are those after step {self.step}, not for step {step}")
 
     def _read(self, objects: Iterable[Sha256]) -> None:
         for sha256 in objects:
             key = t.shared(self._session), sha256
             if key not in self._process.snapshots and key not in self._process.guarded:
-                raise ComputeError(f"{sha256[:12]} is not in the home")
+                raise KernelError(f"{sha256[:12]} is not in the home")
 
     def _write(self, session: SessionId, text: str) -> Sha256:
         data = text.encode()
@@ -169,7 +169,7 @@ class SizeExecutor:
         return t.Written(sha256=self._write(t.shared(self._session), text), size_bytes=-(-whole_bytes // slices))
 
     def _write_sum(self, step: int, index: int, slices: int, added: t.Microbatches) -> t.Written:
-        size_bytes = self._sizes.costs.sum_bytes(len(added))
+        size_bytes = self._model.costs.sum_bytes(len(added))
         return self._write_slice(f"{SUM} {step} {index}/{slices} {added}", slices, size_bytes)
 
     def _write_slices(self, kind: str, slices: int, whole_bytes: int) -> t.Sliced:

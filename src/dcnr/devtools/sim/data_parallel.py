@@ -14,9 +14,9 @@ from itertools import zip_longest
 from typing import Any, Final
 
 from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
-from dcnr.devtools.sim.worker import ComputeError
+from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import SessionId, Sha256, VNodeId
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehaving import KINDS, Tampering, wrong_gradient
@@ -32,7 +32,7 @@ _NAME: Final = "slice {2} of {3} of the {0} of step {1}"
 
 
 @dataclass(slots=True, kw_only=True)
-class _Step:
+class _StepGradients:
     weights: Mapping[VNodeId, Digest]
     waiting: Gradients = field(default_factory=dict)
     credited: set[int] = field(default_factory=set)
@@ -47,7 +47,7 @@ class ModelExecutor:
 
     def __init__(
         self,
-        table: Table,
+        table: HandleTable,
         oracles: Sequence[Oracle],
         snapshots: Home,
         guarded: Home,
@@ -67,11 +67,11 @@ class ModelExecutor:
         self._updates = False
         self.step = 0
         self._weights: dict[VNodeId, Digest] = {}
-        self._steps: dict[int, _Step] = {}
+        self._steps: dict[int, _StepGradients] = {}
         """Those for which the weights are here."""
 
     def execute(self, task: Any) -> Any:
-        """Raises :class:`ComputeError` if the real process would fail, and :class:`Violation` for a violated invariant."""
+        """Raises :class:`KernelError` if the real process would fail, and :class:`Violation` for a violated invariant."""
         match task:
             case t.Open():
                 return self._open(task)
@@ -81,19 +81,19 @@ class ModelExecutor:
             case t.Measure():
                 return t.Measured(numeric_class="", class_facts=(), gflops=1.0)
             case _ if self._oracle is None:
-                raise ComputeError("no session is open here")
+                raise KernelError("no session is open here")
             case t.Microbatch():
                 return self._compute(self._oracle, task)
             case t.Credit():
                 return self._credit(task)
             case t.Forget(step=step, microbatches=microbatches):
-                now = self._expect(step)
+                current = self._expect(step)
                 for microbatch in microbatches:
-                    now.waiting.pop(microbatch, None)
-                    if microbatch in now.sum:
-                        now.credited -= now.sum.keys()
-                        now.sum = {}
-                now.credited.difference_update(microbatches)
+                    current.waiting.pop(microbatch, None)
+                    if microbatch in current.sum:
+                        current.credited -= current.sum.keys()
+                        current.sum = {}
+                current.credited.difference_update(microbatches)
                 return t.Credited(missing=())
             case t.WriteSum():
                 return self._write_sum(task)
@@ -106,7 +106,7 @@ class ModelExecutor:
             case t.ApplyUpdate(step=step, slices=slices):
                 self._expect(step, next=True)
                 self._weights = self._weights | self._read_slices("update", step, slices)
-                self._now_after(self._oracle, step)
+                self._advance_to(self._oracle, step)
                 return t.Applied(seconds=0.0)
             case t.WriteStates(vnodes=vnodes):
                 return self._write_states(self._oracle, vnodes)
@@ -142,31 +142,31 @@ class ModelExecutor:
     def _read_slices(self, kind: str, step: int, slices: Sequence[Sha256]) -> dict[VNodeId, Digest]:
         if not slices:
             raise Violation("Oracle", f"all slices of the {kind} of step {step} are missing")
-        found: dict[VNodeId, Digest] = {}
+        weights: dict[VNodeId, Digest] = {}
         for index, sha256 in enumerate(slices):
-            found |= self._read_slice((kind, step, index, len(slices)), sha256, "Oracle")
-        return found
+            weights |= self._read_slice((kind, step, index, len(slices)), sha256, "Oracle")
+        return weights
 
     def _read(self, session: SessionId, sha256: Sha256) -> Any:
         data = self._snapshots.get((session, sha256)) or self._guarded.get((session, sha256))
         if data is None:
-            raise ComputeError(f"{sha256[:12]} is not in the home")
+            raise KernelError(f"{sha256[:12]} is not in the home")
         return json.loads(data)
 
     def _open(self, task: t.Open) -> t.Opened:
         recipe = Record.from_bytes(task.record.encode()).recipe
         oracle = self._oracle = self._oracles[recipe.seed]
         self.session, self._updates = task.session, task.updates
-        found = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}
+        weights = {vnode: oracle.kernels.initial(vnode) for vnode in oracle.kernels.stateful}
         for vnode, sha256 in task.states:
             state = self._read(task.session, sha256)
-            found |= {vnode: state["weights"], VNodeId(_EARLIER + vnode): state.get("earlier", state["weights"])}
+            weights |= {vnode: state["weights"], VNodeId(_EARLIER + vnode): state.get("earlier", state["weights"])}
         if task.weights:
-            found |= self._read_slices("weights", task.step, task.weights)
-        self._weights = {vnode: found[vnode] for vnode in oracle.kernels.stateful}
-        earlier = {vnode: found.get(VNodeId(_EARLIER + vnode), each) for vnode, each in self._weights.items()}
-        self._steps = {task.step + 1: _Step(weights=earlier)}
-        self._now_after(oracle, task.step)
+            weights |= self._read_slices("weights", task.step, task.weights)
+        self._weights = {vnode: weights[vnode] for vnode in oracle.kernels.stateful}
+        earlier = {vnode: weights.get(VNodeId(_EARLIER + vnode), each) for vnode, each in self._weights.items()}
+        self._steps = {task.step + 1: _StepGradients(weights=earlier)}
+        self._advance_to(oracle, task.step)
         definition = oracle.network.definition
         columns = dict.fromkeys(
             (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
@@ -178,10 +178,10 @@ class ModelExecutor:
         """Without a delay, there are none."""
         return self._steps[self.step + 1].weights if len(self._steps) > 1 else {}
 
-    def _now_after(self, oracle: Oracle, step: int) -> None:
+    def _advance_to(self, oracle: Oracle, step: int) -> None:
         self.step = step
         self._steps.pop(step, None)
-        self._steps[step + 1 + oracle.recipe.delay] = _Step(weights=self._weights)
+        self._steps[step + 1 + oracle.recipe.delay] = _StepGradients(weights=self._weights)
         for number, each in self._steps.items():
             if self._all_honest and each.weights != oracle.state(oracle.recipe.forward_version(number)):
                 raise Violation("Oracle", f"a process has other weights for step {number} than the oracle")
@@ -198,14 +198,14 @@ class ModelExecutor:
 
     # --- microbatches and sums ------------------------------------------------------------------------------
 
-    def _expect(self, step: int, *, next: bool = False) -> _Step:
+    def _expect(self, step: int, *, next: bool = False) -> _StepGradients:
         if step not in self._steps or (next and step != self.step + 1):
-            raise ComputeError(f"the weights are those after step {self.step}, not for step {step}")
+            raise KernelError(f"the weights are those after step {self.step}, not for step {step}")
         return self._steps[step]
 
     def _compute(self, oracle: Oracle, task: t.Microbatch) -> t.MicrobatchDone:
-        now = self._expect(task.step)
-        losses, gradients, rows = oracle.computed(task.step, task.microbatch, now.weights)
+        current = self._expect(task.step)
+        losses, gradients, rows = oracle.computed(task.step, task.microbatch, current.weights)
         given = [self._table.get(column.handle) for column in task.columns]
         if not set(rows) <= set(given):
             raise Violation("Oracle", f"microbatch {task.step}/{task.microbatch} gets other rows")
@@ -213,53 +213,53 @@ class ModelExecutor:
             gradients = {
                 use: NAN if change is Tampering.NAN else digest(change.name, value) for use, value in gradients.items()
             }
-        now.waiting[task.microbatch] = gradients
+        current.waiting[task.microbatch] = gradients
         finite = not any(NAN in value for value in gradients.values())
         return t.MicrobatchDone(losses=losses, squares=(), finite=finite, seconds=0.01)
 
     def _credit(self, task: t.Credit) -> t.Credited:
-        now = self._expect(task.step)
-        missing = [number for number in task.microbatches if number not in (*now.waiting, *now.credited)]
+        current = self._expect(task.step)
+        missing = [number for number in task.microbatches if number not in (*current.waiting, *current.credited)]
         for number in task.microbatches:
-            if number in now.waiting and number not in now.credited:
-                now.sum[number] = now.waiting.pop(number)
-                now.credited.add(number)
+            if number in current.waiting and number not in current.credited:
+                current.sum[number] = current.waiting.pop(number)
+                current.credited.add(number)
         for number in task.dropped:
-            now.waiting.pop(number, None)
+            current.waiting.pop(number, None)
         return t.Credited(missing=tuple(missing))
 
     def _write_sum(self, task: t.WriteSum) -> t.Sliced:
-        now = self._expect(task.step)
-        found, now.sum = dict(sorted(now.sum.items())), {}
+        current = self._expect(task.step)
+        by_microbatch, current.sum = dict(sorted(current.sum.items())), {}
         contents = [
-            [(number, _slice(gradients, index, task.slices)) for number, gradients in found.items()]
-            for index in range(task.slices if found else 0)
+            [(number, _slice(gradients, index, task.slices)) for number, gradients in by_microbatch.items()]
+            for index in range(task.slices if by_microbatch else 0)
         ]
         digests = tuple(map(_digest, contents)) if task.digests else ()
         if self._misbehave and KINDS[self._misbehave].change is Tampering.CORRUPT:
             contents = [[(number, dict.fromkeys(each, "corrupt")) for number, each in content] for content in contents]
         slices = (self._write(("sum", task.step, index, task.slices), each) for index, each in enumerate(contents))
-        return t.Sliced(slices=tuple(slices), microbatches=tuple(found), digests=digests)
+        return t.Sliced(slices=tuple(slices), microbatches=tuple(by_microbatch), digests=digests)
 
     def _include(
         self, total: Gradients, task: t.AddSum | t.AddSlices, sha256: Sha256, microbatches: t.Microbatches
     ) -> None:
         name = "sum", task.step, task.slice, task.slices
-        found = dict(self._read_slice(name, sha256, "CountedOnce"))
-        if tuple(found) != microbatches:
-            raise Violation("CountedOnce", f"a sum of {list(found)} counts as {microbatches}")
-        if twice := found.keys() & total.keys():
+        by_microbatch = dict(self._read_slice(name, sha256, "CountedOnce"))
+        if tuple(by_microbatch) != microbatches:
+            raise Violation("CountedOnce", f"a sum of {list(by_microbatch)} counts as {microbatches}")
+        if twice := by_microbatch.keys() & total.keys():
             raise Violation("CountedOnce", f"microbatches {sorted(twice)} are twice in {_NAME.format(*name)}")
-        total |= found
+        total |= by_microbatch
 
     def _add_slices(self, task: t.AddSlices) -> t.Written | t.Unusable:
         if not task.parts:
-            raise ComputeError("there are no slices to add")
+            raise KernelError("there are no slices to add")
         total: Gradients = {}
         for number, ((sha256, microbatches), signed) in enumerate(zip_longest(task.parts, task.digests)):
             try:
                 content = self._read(t.shared(self.session), sha256)["content"]
-            except ComputeError as error:
+            except KernelError as error:
                 return t.Unusable(part=number, reason=str(error))
             if signed and _digest(content) != signed:
                 return t.Unusable(part=number, reason="it is not what was signed")
@@ -267,29 +267,30 @@ class ModelExecutor:
         return self._write(("sum", task.step, task.slice, task.slices), sorted(total.items()))
 
     def _add(self, task: t.AddSum) -> t.Gathered:
-        now = self._expect(task.step, next=True)
-        now.gathered = now.gathered or [{} for _ in range(task.slices)]
-        if len(now.gathered) != task.slices:
-            raise Violation("CountedOnce", f"step {task.step} has {len(now.gathered)} and {task.slices} slices")
-        if task not in now.added:
-            self._include(now.gathered[task.slice], task, task.sha256, task.microbatches)
-            now.added.add(task)
-        return t.Gathered(microbatches=len(now.gathered[task.slice]))
+        current = self._expect(task.step, next=True)
+        current.gathered = current.gathered or [{} for _ in range(task.slices)]
+        if len(current.gathered) != task.slices:
+            raise Violation("CountedOnce", f"step {task.step} has {len(current.gathered)} and {task.slices} slices")
+        if task not in current.added:
+            self._include(current.gathered[task.slice], task, task.sha256, task.microbatches)
+            current.added.add(task)
+        return t.Gathered(microbatches=len(current.gathered[task.slice]))
 
     def _update(self, oracle: Oracle, task: t.UpdateModel) -> t.ModelUpdated:
-        now = self._expect(task.step, next=True)
+        current = self._expect(task.step, next=True)
         numbers = list(range(oracle.recipe.microbatches))
         sums: dict[VNodeId, list[Digest]] = {}
-        for index, found in enumerate(now.gathered or [{}]):
-            if sorted(found) != numbers:
+        for index, by_microbatch in enumerate(current.gathered or [{}]):
+            if sorted(by_microbatch) != numbers:
                 raise Violation(
-                    "CountedOnce", f"step {task.step} is updated with microbatches {sorted(found)} in slice {index}"
+                    "CountedOnce",
+                    f"step {task.step} is updated with microbatches {sorted(by_microbatch)} in slice {index}",
                 )
-            sums |= {VNodeId(use): [found[number][use] for number in numbers] for use in found[0]}
+            sums |= {VNodeId(use): [by_microbatch[number][use] for number in numbers] for use in by_microbatch[0]}
         after, scale = oracle.updated(task.step, self._weights, sums)
         changes = {vnode: after[vnode] for vnode in oracle.kernels.updated}
         self._weights = dict(after)
-        self._now_after(oracle, task.step)
+        self._advance_to(oracle, task.step)
         not_finite = tuple(
             vnode for vnode in oracle.kernels.updated if self._not_finite == (vnode, task.step) or NAN in after[vnode]
         )

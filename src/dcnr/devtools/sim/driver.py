@@ -12,9 +12,9 @@ from typing import Any
 from dcnr import machine as e
 from dcnr.config import Limits
 from dcnr.devtools.sim.network import Network
-from dcnr.devtools.sim.process import Process, Start
-from dcnr.devtools.sim.store import DataService, Habits, Store, StoreEffects
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.process import Process, StartArguments
+from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.ids import Incarnation, SessionId, Sha256
 from dcnr.pnode.fence import FENCE
@@ -36,13 +36,13 @@ class Driver(Timeline):
         planner: Planner,
         latency_us: tuple[int, int],
         store_delay_us: tuple[int, int],
-        store_habits: Habits,
+        store_quirks: StoreQuirks,
         trace: bool,
     ) -> None:
         super().__init__(seed, limits, trace)
         self.planner = planner
         self.network = Network(self, latency_us)
-        self.store = Store(self, store_delay_us, store_habits, seed)
+        self.store = Store(self, store_delay_us, store_quirks, seed)
         self._store_effects = StoreEffects(self, self.store)
 
     # --- lives ---------------------------------------------------------------------------------------------
@@ -56,7 +56,7 @@ class Driver(Timeline):
         process.incarnations[process.life] = process.incarnation
         process.secret = self.random.randbytes(32)
         process.clock_us = self.random.randint(0, 10**9)
-        process.table = Table()
+        process.table = HandleTable()
         self._equip(process)
         process.paused = process.exiting = False
         process.backlog = []
@@ -66,7 +66,7 @@ class Driver(Timeline):
         process.timer_us = None
         self.line(process, f"starts as boot {process.boot}")
         process.machine = process.build(
-            Start(
+            StartArguments(
                 peer=process.peer,
                 incarnation=process.incarnation,
                 address=process.address,
@@ -210,7 +210,7 @@ class Driver(Timeline):
     def _discard(
         self,
         process: Process,
-        found: dict[tuple[SessionId, Sha256], bytes],
+        objects: dict[tuple[SessionId, Sha256], bytes],
         session: SessionId,
         keep: tuple[Sha256, ...],
     ) -> None:
@@ -218,8 +218,8 @@ class Driver(Timeline):
 
         def land() -> None:
             if process.life == life:
-                for key in [k for k in found if k[0] == session and k[1] not in keep]:
-                    del found[key]
+                for key in [k for k in objects if k[0] == session and k[1] not in keep]:
+                    del objects[key]
 
         self.at_us(self.now_us + self.random.randint(200, 5_000), land)
 

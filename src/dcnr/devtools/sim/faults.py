@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from dcnr.devtools.sim.checkers import Checkers
-from dcnr.devtools.sim.client import Client
+from dcnr.devtools.sim.checkers import SessionChecker
+from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.scenario import PROMPT_US, Fault, Scenario
+from dcnr.devtools.sim.scenario import PROMPT_US, Scenario, ScenarioFault
 from dcnr.devtools.sim.world import World
 from dcnr.ids import VNodeId
 from dcnr.machine import Effect, Send
@@ -32,7 +32,7 @@ class Faults:
     def __init__(
         self,
         world: World,
-        clients: list[Client],
+        clients: list[TrainingClient],
         orchestrators: list[Process],
         pnodes: list[Process],
         scenario: Scenario,
@@ -42,21 +42,21 @@ class Faults:
         self._orchestrators = orchestrators
         self._pnodes = pnodes
         self._scenario = scenario
-        self._waiting: dict[tuple[str, int], list[Fault]] = {}
+        self._waiting: dict[tuple[str, int], list[ScenarioFault]] = {}
         self.last_us = 0
         """When the last fault ended."""
         self.struck: list[str] = []
-        self.resume_due: list[Client] = []
+        self.resume_due: list[TrainingClient] = []
         self.late = {pnodes[fault.first % len(pnodes)] for fault in scenario.faults if fault.kind == "join"}
         """PNodes that a fault starts."""
         self._opened = 0
         for fault in scenario.faults:
             if fault.trigger == "time":
-                world.at_us(fault.when, self._striker(fault))
+                world.at_us(fault.when, self._injector(fault))
             else:
                 self._waiting.setdefault((fault.trigger, fault.when), []).append(fault)
         for time_us in scenario.breaks_us:
-            world.at_us(time_us, self._bad_day)
+            world.at_us(time_us, self._break_random_link)
         self._entries: Counter[tuple[str, str]] = Counter()
         """By session and kind."""
         world.on_effect = self._effect
@@ -81,24 +81,24 @@ class Faults:
 
     def _trigger(self, name: str, number: int) -> None:
         for fault in self._waiting.pop((name, number), []):
-            self._world.after(fault.delay_us, self._striker(fault))
+            self._world.after(fault.delay_us, self._injector(fault))
 
-    def _striker(self, fault: Fault) -> Callable[[], None]:
-        return lambda: self._strike(fault)
+    def _injector(self, fault: ScenarioFault) -> Callable[[], None]:
+        return lambda: self._inject(fault)
 
-    def _over(self, after_us: int, *, trouble: bool = True) -> None:
+    def _ends_in(self, after_us: int, *, disturbs: bool = True) -> None:
         """``trouble``: time until which nothing is checked."""
         self.last_us = max(self.last_us, self._world.now_us + after_us)
-        if trouble:
-            self._world.calm.trouble(after_us)
+        if disturbs:
+            self._world.liveness.disturb(after_us)
 
-    def _strike(self, fault: Fault) -> None:
+    def _inject(self, fault: ScenarioFault) -> None:
         world = self._world
-        if self._over_for_all() and fault.kind not in ("answering", "join"):
+        if self._all_sessions_ended() and fault.kind not in ("answering", "join"):
             return
         pnode = self._pnodes[fault.first % len(self._pnodes)]
         other = self._pnodes[fault.second % len(self._pnodes)]
-        orchestrator = self._commanding(fault)
+        orchestrator = self._pick_orchestrator(fault)
         causes = 0
         match fault.kind:
             case "crash":
@@ -108,19 +108,19 @@ class Faults:
                 causes = self._crash(pnode, fault)
             case "join" if not pnode.life:
                 world.start(pnode)
-                self._over(1_000_000)
+                self._ends_in(1_000_000)
             case "slow":
                 task_us = int(self._scenario.compute_us[1] * pnode.speed * SLOW)
                 causes = int(task_us > 1e6 * world.limits.task_age_floor_s)  # Such a task counts as hanging.
-                self._over(fault.duration_us + task_us, trouble=False)  # The last slow one may end that late.
-                self._for_a_time(
+                self._ends_in(fault.duration_us + task_us, disturbs=False)  # The last slow one may end that late.
+                self._temporary(
                     fault, partial(self._slow, pnode), f"{pnode.name} is slow", f"{pnode.name} is fast again"
                 )
             case "orchestrator":
                 # Its hosts continue. Other faults are not noticed before it is back.
                 self._crash(orchestrator, fault)
             case "answering":
-                causes = self._lose_answers(fault)
+                causes = self._kill_replica(fault)
             case "pause" if pnode.machine is not None and not pnode.paused:
                 causes = int(fault.duration_us > (300_000 if self._links_break() else 4_000_000))
                 self._pause(pnode, fault)
@@ -134,7 +134,7 @@ class Faults:
                     causes = int(fault.coin or self._scenario.latency_us[1] > PROMPT_US)
                     world.line(None, f"link {link.dialler.name} - {link.acceptor.name} breaks")
                     world.network.break_link(link, "reset", slow=fault.coin)
-                    self._over(5_000_000)
+                    self._ends_in(5_000_000)
             case "cut" if pnode is not other:
                 causes = 2
                 self._cut(pnode, other, fault)
@@ -143,12 +143,12 @@ class Faults:
                 self._cut(pnode, orchestrator, fault)
             case "store":
                 away = partial(setattr, world.store, "away")
-                self._for_a_time(fault, away, "the store is away", "the store is back")
+                self._temporary(fault, away, "the store is away", "the store is back")
             case "read_only":
                 read_only = partial(setattr, world.store, "read_only")
-                self._for_a_time(fault, read_only, "the store takes no writes", "the store takes writes again")
+                self._temporary(fault, read_only, "the store takes no writes", "the store takes writes again")
             case "cut_store" if (name := orchestrator.name) not in (cut_from := world.store.cut_from):
-                self._for_a_time(
+                self._temporary(
                     fault,
                     lambda on: cut_from.add(name) if on else cut_from.discard(name),
                     f"{name} does not reach the store",
@@ -157,59 +157,59 @@ class Faults:
             case "compute":
                 causes = 1 + int(fault.coin)
                 pnode.fail_next += causes
-                self._over(2_000_000)
+                self._ends_in(2_000_000)
             case "leave" if pnode.machine is not None:
                 # Its VNodes move elsewhere, if there is enough time.
                 causes = 1
                 world.shutdown(pnode, "SIGTERM")
-                self._restart(pnode, fault, trouble=False)
+                self._restart(pnode, fault, disturbs=False)
             case "drain" if pnode.machine is not None:
                 self._drain(pnode, orchestrator, on=True)
                 world.after(fault.duration_us, lambda: self._drain(pnode, orchestrator, on=False))
-                self._over(fault.duration_us + 1_000_000, trouble=False)
+                self._ends_in(fault.duration_us + 1_000_000, disturbs=False)
             case "full" if not pnode.full:
                 disk = f"the disk of {pnode.name}"
-                self._for_a_time(fault, partial(setattr, pnode, "full"), f"{disk} is full", f"{disk} has room again")
+                self._temporary(fault, partial(setattr, pnode, "full"), f"{disk} is full", f"{disk} has room again")
             case "stop" | "stop_resume":
                 client = self._clients[fault.first % len(self._clients)]
                 client.control("suspend" if fault.second % 2 else "stop")
-                self._over(1_000_000)
+                self._ends_in(1_000_000)
                 if fault.kind == "stop_resume":
                     self.resume_due.append(client)
                     self._resume(client, fault)
             case "damage":
                 causes = self._damage(fault)
-                self._over(1_000_000)
+                self._ends_in(1_000_000)
             case _:
                 return
         self.struck.append(fault.kind)
         if fault.kind in ("crash", "updater", "pause", "leave", "compute", "slow"):
             # A task fails when the PNode gets the next one. The others are noticed within seconds.
-            world.watch.struck(pnode, causes, math.inf if fault.kind == "compute" else fault.duration_us + NOTICED_US)
+            world.checker.struck(pnode, causes, math.inf if fault.kind == "compute" else fault.duration_us + NOTICED_US)
         else:
-            world.watch.causes += causes
+            world.checker.causes += causes
 
-    def _updater(self, fault: Fault) -> Process | None:
+    def _updater(self, fault: ScenarioFault) -> Process | None:
         """A host of the session, or its twin."""
         state = self._checkers(fault).state
         peers = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
-        found = [pnode for pnode in self._pnodes if pnode.peer in peers]
-        return found[fault.second % len(found)] if found else None
+        candidates = [pnode for pnode in self._pnodes if pnode.peer in peers]
+        return candidates[fault.second % len(candidates)] if candidates else None
 
     def _slow(self, pnode: Process, on: bool) -> None:
         pnode.speed *= SLOW if on else 1 / SLOW
 
-    def _commanding(self, fault: Fault) -> Process:
+    def _pick_orchestrator(self, fault: ScenarioFault) -> Process:
         """An orchestrator, usually the owner."""
         owner = self._checkers(fault).state.owner
         owning = [p for p in self._orchestrators if owner is not None and p.peer == owner.peer]
         return owning[0] if owning and fault.second % 4 else self._orchestrators[fault.first % len(self._orchestrators)]
 
-    def _checkers(self, fault: Fault) -> Checkers:
+    def _checkers(self, fault: ScenarioFault) -> SessionChecker:
         """Of the session that it is about."""
         return self._clients[fault.first % len(self._clients)].checkers
 
-    def _over_for_all(self) -> bool:
+    def _all_sessions_ended(self) -> bool:
         return all(client.ended for client in self._clients)
 
     def _links_break(self) -> bool:
@@ -218,16 +218,16 @@ class Faults:
             f.kind in ("break", "cut_orchestrator") for f in self._scenario.faults
         )
 
-    def _bad_day(self) -> None:
+    def _break_random_link(self) -> None:
         links = self._world.network.links()
-        if links and not self._over_for_all():
+        if links and not self._all_sessions_ended():
             link = links[self._world.random.randrange(len(links))]
             self._world.line(None, f"link {link.dialler.name} - {link.acceptor.name} breaks")
             self._world.network.break_link(link, "reset")
-            self._over(2_000_000)
+            self._ends_in(2_000_000)
 
-    def _for_a_time(
-        self, fault: Fault, switch: Callable[[bool], None], begins: str, ends: str, *, more_us: int = 0
+    def _temporary(
+        self, fault: ScenarioFault, switch: Callable[[bool], None], begins: str, ends: str, *, more_us: int = 0
     ) -> None:
         """``switch`` is called with ``True``, and with ``False`` when the fault ends. ``more_us``: until its effects are over."""
 
@@ -238,15 +238,15 @@ class Faults:
         self._world.line(None, begins)
         switch(True)
         self._world.after(fault.duration_us, end)
-        self._over(fault.duration_us + more_us)
+        self._ends_in(fault.duration_us + more_us)
 
-    def _pause(self, process: Process, fault: Fault) -> None:
+    def _pause(self, process: Process, fault: ScenarioFault) -> None:
         world, life = self._world, process.life
         world.pause(process)
         world.after(fault.duration_us, lambda: world.unpause(process) if process.life == life else None)
-        self._over(fault.duration_us)
+        self._ends_in(fault.duration_us)
 
-    def _crash(self, process: Process, fault: Fault) -> int:
+    def _crash(self, process: Process, fault: ScenarioFault) -> int:
         if process.machine is None:
             return 0
         # After a power failure, sockets are not closed.
@@ -254,16 +254,16 @@ class Faults:
         self._restart(process, fault)
         return 1
 
-    def _lose_answers(self, fault: Fault) -> int:
+    def _kill_replica(self, fault: ScenarioFault) -> int:
         """Kill a PNode that answers questions, or only its process that does."""
-        found = [(pnode, one) for pnode in self._pnodes for one in pnode.servings.values() if one.open]
-        if not found:
+        candidates = [(pnode, serving) for pnode in self._pnodes for serving in pnode.servings.values() if serving.open]
+        if not candidates:
             return 0
-        pnode, one = found[fault.first % len(found)]
+        pnode, serving = candidates[fault.first % len(candidates)]
         if fault.second % 2:
             return self._crash(pnode, fault)
         self._world.line(None, f"the process of {pnode.name} that answers questions is killed")
-        self._world.servings.end(pnode, one, "it was killed")
+        self._world.servings.end(pnode, serving, "it was killed")
         return 0
 
     def _drain(self, pnode: Process, orchestrator: Process, *, on: bool) -> None:
@@ -271,14 +271,14 @@ class Faults:
         if orchestrator.machine is not None:
             self._world.request(orchestrator, DrainNode(peer=pnode.peer, on=on), lambda reply, last: None)
 
-        def look() -> None:
-            if self._world.calm.is_leaving(pnode):
+        def poll() -> None:
+            if self._world.liveness.is_leaving(pnode):
                 self._drain(pnode, orchestrator, on=False)
 
         if not on:
-            self._world.after(1_000_000, look)
+            self._world.after(1_000_000, poll)
 
-    def _restart(self, process: Process, fault: Fault, *, trouble: bool = True) -> None:
+    def _restart(self, process: Process, fault: ScenarioFault, *, disturbs: bool = True) -> None:
         life = process.life
 
         def start() -> None:
@@ -286,14 +286,14 @@ class Faults:
                 self._world.start(process)
             elif process.life == life:
                 # Its VNodes are moving elsewhere, or it was paused and has not received the request yet.
-                self._restart(process, fault, trouble=trouble)
+                self._restart(process, fault, disturbs=disturbs)
 
         self._world.after(fault.duration_us, start)
-        self._over(fault.duration_us, trouble=trouble)
+        self._ends_in(fault.duration_us, disturbs=disturbs)
 
-    def _cut(self, a: Process, b: Process, fault: Fault) -> None:
+    def _cut(self, a: Process, b: Process, fault: ScenarioFault) -> None:
         network, both = self._world.network, f"{a.name} and {b.name}"
-        self._for_a_time(
+        self._temporary(
             fault,
             lambda on: network.cut(a, b) if on else network.heal(a, b),
             f"{both} are cut off from each other",
@@ -301,22 +301,22 @@ class Faults:
             more_us=3_000_000,
         )
 
-    def _resume(self, client: Client, fault: Fault) -> None:
-        def look() -> None:
+    def _resume(self, client: TrainingClient, fault: ScenarioFault) -> None:
+        def poll() -> None:
             if client.ended in ("stopped", "suspended"):
                 self.resume_due.remove(client)
                 client.control("resume")
                 # Earlier failures are not counted any more, so the same one may cost a rollback again.
-                self._world.watch.causes += int(self._scenario.not_finite)
-                self._over(1_000_000)
+                self._world.checker.causes += int(self._scenario.not_finite)
+                self._ends_in(1_000_000)
             elif client.ended:
                 self.resume_due.remove(client)
             else:
-                self._world.after(200_000, look)
+                self._world.after(200_000, poll)
 
-        self._world.after(fault.duration_us, look)
+        self._world.after(fault.duration_us, poll)
 
-    def _damage(self, fault: Fault) -> int:
+    def _damage(self, fault: ScenarioFault) -> int:
         """Delete or change an object of the newest commit."""
         checkers = self._checkers(fault)
         commits = checkers.state.commits

@@ -11,15 +11,15 @@ from typing import Any
 
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.releases import ANSWERING
-from dcnr.devtools.sim.replicas import VOCABULARY, drawn
+from dcnr.devtools.sim.releases import SERVED
+from dcnr.devtools.sim.replicas import VOCABULARY, next_token
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.machine import RequestGone
 from dcnr.protocol import messages as m
 
-_HANDLED_US = 5_000_000
+_ARRIVALS_US = 5_000_000
 """Questions come within this time, and another release is promoted."""
 
 
@@ -51,21 +51,21 @@ class _Connection:
         id, life, last = world.request(process, message, reply), process.life, False
         try:
             while not last:
-                found, last = await replies.get()
-                if isinstance(found, m.Refusal) and found.kind == "Unreachable":
-                    raise Unreachable(found.reason)
-                yield found
+                received, last = await replies.get()
+                if isinstance(received, m.Refusal) and received.kind == "Unreachable":
+                    raise Unreachable(received.reason)
+                yield received
         finally:
             if not last and process.life == life:
                 process.requests.pop(id, None)
                 world.after(0, lambda: world.deliver(process, RequestGone(id=id)), process)
 
-    async def answer(self, addresses: Sequence[str], question: m.Ask) -> AsyncGenerator[m.Answered]:
+    async def answer(self, addresses: Sequence[str], request: m.Ask) -> AsyncGenerator[m.Answered]:
         process = next(process for process in self._world.processes if process.address in addresses)
         await _travel(self._world, process)
-        async with aclosing(self._world.servings.answer(process, question)) as pieces:
-            async for piece in pieces:
-                yield piece
+        async with aclosing(self._world.servings.answer(process, request)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def close(self) -> None:
         pass
@@ -75,7 +75,7 @@ async def _travel(world: World, process: Process) -> None:
     await asyncio.sleep(world.network.latency("client", process.name) / 1e6)
 
 
-class Users:
+class InferenceClients:
     """See the module's docstring. ``client``: the class :class:`~dcnr.client.requests.Requests`. ``on_token`` is called with the number of
     tokens that all of them have got."""
 
@@ -106,14 +106,14 @@ class Users:
         draw = random.Random(f"users {world.random.random()}")
         async with (
             self._client(",".join(processes), toolkit, world.limits) as client,
-            client.answers("current") as answers,
+            client.answers("current") as inference,
         ):
-            questions = [self._ask(answers, number, random.Random(draw.random())) for number in self.open]
-            await asyncio.gather(self._promote(client, draw), *questions)
+            requests = [self._ask(inference, number, random.Random(draw.random())) for number in self.open]
+            await asyncio.gather(self._promote(client, draw), *requests)
 
     async def _promote(self, client: Any, draw: random.Random) -> None:
-        for release in (ANSWERING[1], ANSWERING[0]):
-            await asyncio.sleep(draw.uniform(0, _HANDLED_US / 1e6))
+        for release in (SERVED[1], SERVED[0]):
+            await asyncio.sleep(draw.uniform(0, _ARRIVALS_US / 1e6))
             request, done = m.PromoteSession(session="", step=0, release=release), False
             while not done and self.open:
                 try:
@@ -123,25 +123,27 @@ class Users:
                 except DCNRError:  # An orchestrator is away, or the store.
                     await asyncio.sleep(1.0)
 
-    async def _ask(self, answers: Any, number: int, draw: random.Random) -> None:
+    async def _ask(self, inference: Any, number: int, draw: random.Random) -> None:
         """Answers: every question gets a complete answer, with the tokens of the undisturbed model."""
-        await asyncio.sleep(draw.uniform(0, _HANDLED_US / 1e6))
+        await asyncio.sleep(draw.uniform(0, _ARRIVALS_US / 1e6))
         seed, length = draw.getrandbits(16), draw.randint(1, 20)
         text = [draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6))]
-        asked, finish = len(text), ""
+        prompt_tokens, finish = len(text), ""
         try:
-            async with aclosing(answers.stream(tuple(text), max_tokens=length, seed=seed)) as pieces:
-                async for piece in pieces:
-                    finish = piece.finish
-                    for token in piece.tokens:
-                        model = self._world.servings.names[piece.fingerprint.partition("-")[0]]
-                        if token != drawn(model, text, seed):
-                            raise Violation("Answers", f"token {len(text) - asked + 1} of answer {number} is wrong")
+            async with aclosing(inference.stream(tuple(text), max_tokens=length, seed=seed)) as chunks:
+                async for chunk in chunks:
+                    finish = chunk.finish
+                    for token in chunk.tokens:
+                        model = self._world.servings.names[chunk.fingerprint.partition("-")[0]]
+                        if token != next_token(model, text, seed):
+                            raise Violation(
+                                "Answers", f"token {len(text) - prompt_tokens + 1} of answer {number} is wrong"
+                            )
                         text.append(token)
                         self._tokens += 1
                         self._on_token(self._tokens)
         except DCNRError as error:
             raise Violation("Answers", f"question {number} is not answered: {type(error).__name__}: {error}") from error
-        if len(text) - asked != length or not finish:
-            raise Violation("Answers", f"answer {number} ends after {len(text) - asked} of {length} tokens")
+        if len(text) - prompt_tokens != length or not finish:
+            raise Violation("Answers", f"answer {number} ends after {len(text) - prompt_tokens} of {length} tokens")
         del self.open[number]

@@ -20,30 +20,30 @@ from dcnr.session.recipe import Recipe
 MOVE_STEPS = 8
 """Steps that may be opened before a move: while a placement is computed, during a current mark or commit, and the step whose
 state is kept. Half of them may come after all that were open at once, if these are many."""
-SHELVED = 3
+HELD_STEPS = 3
 """Largest number of steps whose states a PNode keeps for others: the newest mark, one in progress, and one whose end it has not
 learned yet."""
-AUDITED = 4
+HELD_FOR_AUDITS = 4
 """Further ones in a community: those from which audits start, before intervals that are not settled."""
 
 
 @dataclass(slots=True)
-class _Marking:
+class _PeerSnapshots:
     """The marks of a session since the last change of its owner or placement."""
 
     recipe: Recipe
     began_us: float = math.inf
     """When its first step was opened."""
-    asked_us: int | None = None
+    requested_us: int | None = None
     """When the mark in progress was requested."""
-    asked_step: int = 0
+    requested_step: int = 0
     step: int = 0
     """The newest step for which a mark was requested, or should have been."""
-    asked: bool = False
+    requested: bool = False
     """Whether a mark was requested, with any result."""
 
 
-class Calm:
+class LivenessChecker:
     """See the module's docstring. ``patience_us``: allowed delay of a mark; 0 = not checked. ``move_us``: allowed delay of a
     move, if :data:`MOVE_STEPS` were opened meanwhile."""
 
@@ -52,21 +52,21 @@ class Calm:
         self._community = community
         self._patience_us = patience_us
         self._move_us = move_us
-        self.troubled_until_us = 0
+        self.disturbed_until_us = 0
         self._drained: set[tuple[str, int]] = set()
         self._hosted: dict[tuple[str, int], dict[SessionId, tuple[int, int]]] = {}
         """Leaving PNodes by (process, life): their sessions, since when these are late, and their step at that time."""
         self._opened_step: dict[SessionId, int] = {}
-        self._at_once: dict[SessionId, int] = {}
+        self._open_steps_most: dict[SessionId, int] = {}
         """Steps that may be open at the same time."""
-        self._marking: dict[SessionId, _Marking] = {}
-        self._no_marks: set[SessionId] = set()
+        self._snapshots: dict[SessionId, _PeerSnapshots] = {}
+        self._snapshot_failed: set[SessionId] = set()
         """Sessions with a failed mark, which may have marks less often."""
-        self.whole = 0
+        self.completed = 0
         """Number of completed marks."""
 
-    def trouble(self, lasts_us: int = 0) -> None:
-        self.troubled_until_us = max(self.troubled_until_us, self._world.now_us + lasts_us)
+    def disturb(self, lasts_us: int = 0) -> None:
+        self.disturbed_until_us = max(self.disturbed_until_us, self._world.now_us + lasts_us)
 
     # --- leaving -------------------------------------------------------------------------------------------
 
@@ -82,26 +82,26 @@ class Calm:
         else:
             self._drained.discard((process.name, process.life))
 
-    def told_to_end(self, process: Process) -> None:
+    def on_shutdown(self, process: Process) -> None:
         """Check that no leaving process waits too long for its VNodes to move."""
         life, limits = process.life, self._world.limits
 
-        def look() -> None:
+        def check_ended() -> None:
             if process.life == life:
                 raise Violation("Leaver", f"{process.name} got a signal more than {limits.leave_patience_s:g} s ago")
 
-        self._world.after(int(1.1e6 * limits.leave_patience_s) + 1_000_000, look, process)
+        self._world.after(int(1.1e6 * limits.leave_patience_s) + 1_000_000, check_ended, process)
 
-    def heartbeat(self, process: Process, beat: m.Heartbeat) -> None:
+    def heartbeat(self, process: Process, heartbeat: m.Heartbeat) -> None:
         key, now_us = (process.name, process.life), self._world.now_us
         before = self._hosted.pop(key, {})
-        if not beat.leaving and key not in self._drained:
+        if not heartbeat.leaving and key not in self._drained:
             return
         hosted = self._hosted[key] = {}
-        for session in (p.session for p in beat.progress if not is_temporary(p.session)):
+        for session in (p.session for p in heartbeat.progress if not is_temporary(p.session)):
             step = self._opened_step.get(session, 0)
             since_us, since_step = hosted[session] = before.get(session, (now_us, step))
-            if since_us <= self.troubled_until_us:
+            if since_us <= self.disturbed_until_us:
                 hosted[session] = (now_us, step)
             elif (
                 self._patience_us
@@ -111,7 +111,7 @@ class Calm:
                 raise Violation("Leaver", f"session {session} opens {step - since_step} more steps without an answer")
 
     def _move_steps(self, session: SessionId) -> int:
-        return max(MOVE_STEPS, MOVE_STEPS // 2 + self._at_once.get(session, 0))
+        return max(MOVE_STEPS, MOVE_STEPS // 2 + self._open_steps_most.get(session, 0))
 
     def move_refused(self, process: Process, session: SessionId) -> None:
         """The process learns why it still hosts the session."""
@@ -127,27 +127,31 @@ class Calm:
     def entry(self, session: SessionId, entry: Entry, recipe: Recipe) -> None:
         """Start again, because the owner or the placement has changed."""
         if entry.kind not in (Kind.COMMIT, Kind.DROP, Kind.INVALIDATE):
-            self._marking[session] = _Marking(recipe)
+            self._snapshots[session] = _PeerSnapshots(recipe)
 
     def sent(self, process: Process, message: m.Message) -> None:
         match message:
             case m.SnapshotAt(session=session, step=step, guard=guard):
-                marking = self._marking[session]
-                marking.step = max(marking.step, step)
-                if guard and marking.asked_us is None:
-                    marking.asked, marking.asked_us, marking.asked_step = True, self._world.now_us, step
+                snapshots = self._snapshots[session]
+                snapshots.step = max(snapshots.step, step)
+                if guard and snapshots.requested_us is None:
+                    snapshots.requested, snapshots.requested_us, snapshots.requested_step = (
+                        True,
+                        self._world.now_us,
+                        step,
+                    )
             case m.Marked(session=session, step=step) if process.role == "orchestrator":
-                marking = self._marking[session]
-                if step and marking.asked_us is not None and step >= marking.asked_step:
-                    self.whole += 1
-                    marking.asked_us = None
+                snapshots = self._snapshots[session]
+                if step and snapshots.requested_us is not None and step >= snapshots.requested_step:
+                    self.completed += 1
+                    snapshots.requested_us = None
             case m.Abandoned(session=session):
-                self._marking[session].asked_us = None
-                self._no_marks.add(session)
+                self._snapshots[session].requested_us = None
+                self._snapshot_failed.add(session)
             case m.SnapshotFailed(session=session) | m.SnapshotAnswer(session=session, accepted=False):
-                self._no_marks.add(session)
-            case m.Tickets(session=session, window=window) if session in self._marking:
-                self._at_once[session] = -(-window // self._marking[session].recipe.microbatches)
+                self._snapshot_failed.add(session)
+            case m.Tickets(session=session, window=window) if session in self._snapshots:
+                self._open_steps_most[session] = -(-window // self._snapshots[session].recipe.microbatches)
             case m.Work(session=session, step=step):
                 self._opened_step[session] = step
             case m.OpenMicrobatch(session=session, step=step):
@@ -155,30 +159,34 @@ class Calm:
 
     def _opened(self, owner: Process, session: SessionId, step: int) -> None:
         """MarksWhole: a requested mark is completed, and the next one is requested as soon as it is due."""
-        marking, world = self._marking[session], self._world
+        snapshots, world = self._snapshots[session], self._world
         self._opened_step[session] = step
-        if marking.began_us == math.inf:
-            marking.began_us, marking.step = world.now_us, max(marking.step, step)
+        if snapshots.began_us == math.inf:
+            snapshots.began_us, snapshots.step = world.now_us, max(snapshots.step, step)
             return
-        late_us = world.now_us - max(marking.asked_us or 0, self.troubled_until_us)
-        if marking.asked_us is not None and 0 < self._patience_us < late_us:
+        late_us = world.now_us - max(snapshots.requested_us or 0, self.disturbed_until_us)
+        if snapshots.requested_us is not None and 0 < self._patience_us < late_us:
             raise Violation("MarksWhole", f"a mark of session {session} is neither complete nor given up")
-        recipe = marking.recipe
+        recipe = snapshots.recipe
         due = step == recipe.steps or (recipe.checkpoint_every > 0 and step % recipe.checkpoint_every == 0)
-        if step <= marking.step or due:
+        if step <= snapshots.step or due:
             return
-        marking.step = step
-        calm = self._patience_us > 0 and self.troubled_until_us < marking.began_us and session not in self._no_marks
+        snapshots.step = step
+        calm = (
+            self._patience_us > 0
+            and self.disturbed_until_us < snapshots.began_us
+            and session not in self._snapshot_failed
+        )
         least_us = 1.1e6 * world.limits.peer_snapshot_least_s
         hosts = [p for p in world.processes if p.role == "pnode"]
         ready = len(hosts) > 1 and all(p.machine is not None and owner.peer in p.links for p in hosts)
         ready = ready and not any(self.is_leaving(p) for p in hosts)
-        if calm and ready and not marking.asked and world.now_us - marking.began_us > least_us:
+        if calm and ready and not snapshots.requested and world.now_us - snapshots.began_us > least_us:
             raise Violation("MarksWhole", f"step {step} of session {session} is opened, and no mark was requested yet")
 
-    def shelved(self, keeper: Process, session: SessionId) -> None:
+    def on_snapshot_held(self, holder: Process, session: SessionId) -> None:
         """ShelfBounded: PNodes drop superseded states that they kept for others."""
-        kept = (json.loads(data) for (of, _), data in keeper.guarded.items() if of == session)
+        kept = (json.loads(data) for (of, _), data in holder.guarded.items() if of == session)
         steps = {value["version"] if "version" in value else value["name"][1] for value in kept}  # The step of a sum.
-        if self._patience_us > 0 and len(steps) > SHELVED + AUDITED * self._community:
-            raise Violation("ShelfBounded", f"{keeper.name} keeps states of steps {sorted(steps)} for others")
+        if self._patience_us > 0 and len(steps) > HELD_STEPS + HELD_FOR_AUDITS * self._community:
+            raise Violation("ShelfBounded", f"{holder.name} keeps states of steps {sorted(steps)} for others")

@@ -15,17 +15,25 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.devtools.sim import community
-from dcnr.devtools.sim.client import Client
-from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.client import TrainingClient
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle
 from dcnr.devtools.sim.loop import VirtualLoop
-from dcnr.devtools.sim.mirror_checker import Histories
+from dcnr.devtools.sim.mirror_checker import MirrorChecker
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.run import Outcome, add_orchestrator, add_pnode, columns, dataset, memory_of_pnodes, slowest_us
+from dcnr.devtools.sim.run import (
+    SeedResult,
+    add_orchestrator,
+    add_pnode,
+    columns,
+    dataset,
+    memory_of_pnodes,
+    slowest_us,
+)
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
-from dcnr.devtools.sim.store import DataService, Habits, Store, StoreEffects
-from dcnr.devtools.sim.store_port import Port
-from dcnr.devtools.sim.timeline import written
+from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
+from dcnr.devtools.sim.store_port import AsyncStore
+from dcnr.devtools.sim.timeline import trace_line
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.errors import Refused, StoreError
@@ -43,7 +51,7 @@ LOSSES = ("gone", "eroded", "alive")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LostStore(Outcome):
+class LostStoreResult(SeedResult):
     @property
     def replay(self) -> str:
         return f"dcnr simulate --lost-store --seeds {self.seed}..{self.seed}"
@@ -52,12 +60,12 @@ class LostStore(Outcome):
 class TwoStores(World):
     """The orchestrator ``heir`` uses the mirror as its store, the others use the first one."""
 
-    watch: Histories
+    checker: MirrorChecker
 
     def __init__(self, seed: int, plan: Scenario, machines: Machines, trace: bool) -> None:
         network, described = analyse(plan.definition), dataset(plan.context)
         oracle = Oracle(
-            network, plan.recipe, Rows(dataset=described.id, rows_train=described.rows("train", plan.context))
+            network, plan.recipe, DatasetInfo(dataset=described.id, rows_train=described.rows("train", plan.context))
         )
         super().__init__(
             seed=seed,
@@ -67,14 +75,14 @@ class TwoStores(World):
             columns=columns(plan.context),
             latency_us=plan.latency_us,
             store_delay_us=plan.store_delay_us,
-            store_habits=plan.store_habits,
+            store_quirks=plan.store_quirks,
             compute_us=plan.compute_us,
             keep_us=plan.keep_us,
             community=plan.community,
             trace=trace,
         )
         draw = self.draw = random.Random(f"lost store {seed}")
-        habits = Habits(
+        habits = StoreQuirks(
             failure_share=draw.choice((0, 0.05)),
             ghost_share=draw.choice((0, 0.05)),
             ghost_us=S,
@@ -86,12 +94,12 @@ class TwoStores(World):
             (
                 self.mirror,
                 StoreEffects(self, self.mirror),
-                DataService(self, self.mirror, self.network, columns(plan.context), self.calm.shelved),
+                DataService(self, self.mirror, self.network, columns(plan.context), self.liveness.on_snapshot_held),
             ),
         )
-        self.watch = Histories(self, self.first, self.mirror, oracle, calm=self.calm)
-        self.first.on_deleted = self.watch.deleted
-        self.mirror.on_created, self.mirror.on_deleted = self.watch.copied, self.watch.pruned
+        self.checker = MirrorChecker(self, self.first, self.mirror, oracle, liveness=self.liveness)
+        self.first.on_deleted = self.checker.deleted
+        self.mirror.on_created, self.mirror.on_deleted = self.checker.copied, self.checker.pruned
         self.loop = VirtualLoop(self)
         self._starting = machines.starting
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -111,11 +119,11 @@ class TwoStores(World):
         for name, store in (("first", self.first), ("mirror", self.mirror)):
             store.objects[IDENTITY_KEY] = json_bytes({"format": 1, "id": name})
         self.client = partial(
-            Client,
+            TrainingClient,
             self,
             definition=canonical_json(network.definition),
             dataset=described.id,
-            checkers=self.watch.sessions[0],
+            checkers=self.checker.sessions[0],
         )
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
@@ -140,10 +148,10 @@ class TwoStores(World):
         super().stop(process, reason, slow, flush)
 
     async def _live(self, process: Process) -> None:
-        second = Port("mirror", self.mirror, process)
-        store = second if process is self.heir else Port("first", self.first, process)
+        second = AsyncStore("mirror", self.mirror, process)
+        store = second if process is self.heir else AsyncStore("first", self.first, process)
 
-        async def open(url: str, create: bool) -> Port:
+        async def open(url: str, create: bool) -> AsyncStore:
             await second.size(IDENTITY_KEY)
             return second
 
@@ -183,14 +191,14 @@ def _plan(seed: int, only: Only) -> Scenario:
     return replace(plan, recipe=recipe, second=None, limits=limits, classes=1, orchestrators=min(plan.orchestrators, 2))
 
 
-class _Story:
+class _LossScript:
     """What happens to the stores and processes."""
 
     def __init__(self, world: TwoStores, plan: Scenario) -> None:
         self.world, draw = world, world.draw
         self.loss = draw.choice(LOSSES)
         self.last_us = 0
-        self.client: Client | None = None
+        self.client: TrainingClient | None = None
         """It repeats the first one's request, at the heir."""
         self.over = False
         self._step = draw.randint(0, plan.recipe.steps)
@@ -219,7 +227,7 @@ class _Story:
     def _lose(self) -> None:
         world, draw = self.world, self.world.draw
         world.line(None, f"the store is lost: {self.loss}")
-        world.watch.lost()
+        world.checker.lost()
         if self.loss == "eroded":
             for key in sorted(world.first.objects):
                 self._later(S, partial(world.first.objects.pop, key, None))
@@ -268,15 +276,15 @@ class _Story:
         for process in world.old:
             if world.draw.random() < 0.5:
                 world.mirror.cut_from.add(process.name)
-            if self._knows():
-                world.watch.forbidden.add((process.name, process.life + 1))
+            if self._must_notice():
+                world.checker.forbidden.add((process.name, process.life + 1))
             world.launch(process)
 
-    def _knows(self) -> bool:
+    def _must_notice(self) -> bool:
         """Whether an orchestrator that starts now must find out before it writes: from the mirror, or from a PNode."""
         world = self.world
-        told = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
-        return BEGUN in world.mirror.objects and told
+        pnode_knows = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
+        return BEGUN in world.mirror.objects and pnode_knows
 
     def done(self) -> bool:
         world = self.world
@@ -286,37 +294,39 @@ class _Story:
         return ended and not any(p.machine.activity().hosted or p.table.live() for p in world.pnodes if p.machine)
 
 
-def run_lost_store(seed: int, trace: bool = False, only: Only | None = None, patches: Sequence[Patch] = ()) -> Outcome:
+def run_lost_store(
+    seed: int, trace: bool = False, only: Only | None = None, patches: Sequence[Patch] = ()
+) -> SeedResult:
     """Run a seed until its end or the first violation."""
     plan = _plan(seed, only or Only())
     world = TwoStores(seed, plan, load(tuple(patches)), trace)
-    story, violation = _Story(world, plan), ""
+    script, violation = _LossScript(world, plan), ""
     allowance_us = 120 * S + 2 * plan.recipe.steps * slowest_us(plan, world.oracles[0].network)
     try:
-        if not world.run(lambda: story.last_us + allowance_us, story.done):
-            ended = story.client is not None and story.client.ended
+        if not world.run(lambda: script.last_us + allowance_us, script.done):
+            ended = script.client is not None and script.client.ended
             alive = [p.name for p in world.old if p.machine is not None]
             if ended and alive:
                 raise Violation("OneHistory", f"{alive} go on with the store that was continued elsewhere")
             what = "PNodes still hold a session" if ended else "the continued session does not end"
             raise Violation("LiveAndCalm", what if CONTINUED in world.mirror.objects else "the mirror is not continued")
-        world.watch.finished()
-    except Violation as found:
-        violation = str(found) if str(found).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {found}"
+        world.checker.finished()
+    except Violation as error:
+        violation = str(error) if str(error).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {error}"
     world.loop.end()
-    entries = world.watch.sessions[0].log
-    return LostStore(
+    entries = world.checker.sessions[0].log
+    return LostStoreResult(
         seed=seed,
         violation=violation,
         trace_digest=world.trace_digest(),
-        trace=tuple(map(written, world.lines)) if violation or trace else (),
+        trace=tuple(map(trace_line, world.lines)) if violation or trace else (),
         stats={
             "virtual_s": world.now_us / 1e6,
             "events": world.handled,
-            "ended": "" if story.client is None else story.client.ended,
-            "faults": (f"store {story.loss}",),
+            "ended": "" if script.client is None else script.client.ended,
+            "faults": (f"store {script.loss}",),
             "entries": len(entries),
             "rollbacks": sum(entry.kind == "Rollback" for entry in entries),
-            "continued_from": world.watch.began_at,
+            "continued_from": world.checker.began_at,
         },
     )

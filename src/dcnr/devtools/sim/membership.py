@@ -15,7 +15,7 @@ from heapq import heappop, heappush
 from typing import Any
 
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
-from dcnr.devtools.sim.wire import FRAMING_BYTES, line_bytes
+from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
 from dcnr.membership.community import ORCHESTRATOR, Community
@@ -76,7 +76,7 @@ def founded(orchestrators: Sequence[Signer], verify: Verify) -> SharedCommunity:
     return SharedCommunity(charters, verify)
 
 
-class Listed:
+class InviteAddresses:
     """The addresses of orchestrators in an invite. Real PNodes dial them by :mod:`dcnr.pnode.links`."""
 
     def __init__(self, addresses: Iterable[str]) -> None:
@@ -87,7 +87,7 @@ class Listed:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Peer:
+class GossipPeer:
     """One process. After a restart there is a new one with the same key."""
 
     signer: Signer
@@ -102,7 +102,7 @@ class Peer:
     died: float = 0.0
     side: int = 0
     """Peers on different sides do not reach each other."""
-    links: dict[PeerId, Peer] = field(default_factory=dict)
+    links: dict[PeerId, GossipPeer] = field(default_factory=dict)
     idle: int = 0
     """Links that exist for membership alone: between PNodes."""
     sent_bytes: int = 0
@@ -138,7 +138,7 @@ class SimulatedCommunity:
         self.slow = slow
         self.limits = limits
         self.random = random.Random(seed)
-        self.peers: dict[PeerId, Peer] = {}
+        self.peers: dict[PeerId, GossipPeer] = {}
         """The newest process of each key, dead ones included."""
         self.events: list[tuple[PeerId, str]] = []
         self.messages = 0
@@ -151,7 +151,7 @@ class SimulatedCommunity:
         self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._count = 0
         self._started = 0
-        self._at: dict[str, Peer] = {}
+        self._at: dict[str, GossipPeer] = {}
         self._split_at = 0.0
         self._stolen: list[m.AgedRecord] = []
         keys = [self._next_key() for _ in range(orchestrators)]
@@ -180,7 +180,7 @@ class SimulatedCommunity:
         home: dict[str, bytes] | None = None,
         boot: int = 1,
         peer: PeerId | None = None,
-    ) -> Peer:
+    ) -> GossipPeer:
         """Start a process, with a new key, or that of an earlier one and its ``home``."""
         signer = signer or self._next_key()
         self._count += 1
@@ -207,12 +207,12 @@ class SimulatedCommunity:
             registered=self._registered if role == ORCHESTRATOR else lambda peer: (),
             in_use=lambda peer: False,
             emit=lambda kind, data: self.events.append((record.peer, kind)),
-            sources=[Listed(self.bootstrap)],
+            sources=[InviteAddresses(self.bootstrap)],
             limits=self.limits,
             seed=number,
             out=out,
         )
-        started = Peer(
+        started = GossipPeer(
             signer=signer,
             record=record,
             gossip=gossip,
@@ -233,7 +233,7 @@ class SimulatedCommunity:
         known = self.peers.get(peer)
         return () if known is None else known.record.addresses
 
-    def kill(self, peer: Peer, *, silently: bool = False) -> None:
+    def kill(self, peer: GossipPeer, *, silently: bool = False) -> None:
         """End a process. ``silently``: its machine has lost power, so that nobody closes its connections."""
         peer.alive, peer.died = False, self.now
         for address in peer.record.addresses:
@@ -259,7 +259,7 @@ class SimulatedCommunity:
             self.start()
         self.churn(per_hour, until)
 
-    def restart(self, peer: Peer) -> Peer:
+    def restart(self, peer: GossipPeer) -> GossipPeer:
         """Start a process of the same home, at another address."""
         boot = peer.record.incarnation.boot + 1
         started = self.start(peer.signer, role=peer.record.role, home=peer.home, boot=boot, peer=peer.id)
@@ -268,7 +268,7 @@ class SimulatedCommunity:
             self.orchestrators[self.orchestrators.index(peer)] = started
         return started
 
-    def split(self, side_of: Callable[[Peer], int]) -> None:
+    def split(self, side_of: Callable[[GossipPeer], int]) -> None:
         """Divide the network into sides, or join them again."""
         self._split_at = self.now
         for peer in self.peers.values():
@@ -280,7 +280,7 @@ class SimulatedCommunity:
 
     # --- what is known --------------------------------------------------------------------------------------
 
-    def living(self, older_s: float = 0.0) -> list[Peer]:
+    def living(self, older_s: float = 0.0) -> list[GossipPeer]:
         """Honest processes that have run for so long."""
         return [p for p in self.peers.values() if p.alive and not p.hostile and self.now - p.born >= older_s]
 
@@ -311,7 +311,7 @@ class SimulatedCommunity:
     def _latency(self) -> float:
         return self.random.uniform(*LATENCY_S)
 
-    def _tick(self, peer: Peer) -> None:
+    def _tick(self, peer: GossipPeer) -> None:
         if not peer.alive:
             return
         peer.gossip.time_passed(Instant(self.now))
@@ -328,7 +328,7 @@ class SimulatedCommunity:
         assert deadline is not None
         self.after(deadline - self.now, self._tick, peer)
 
-    def _perform(self, peer: Peer) -> None:
+    def _perform(self, peer: GossipPeer) -> None:
         for effect in peer.out:
             if isinstance(effect, Send):
                 self._send(peer, effect.peer, effect.message)
@@ -340,18 +340,18 @@ class SimulatedCommunity:
                 self.after(self._latency(), self._unlink, other, peer, effect.reason)
         peer.out.clear()
 
-    def _send(self, peer: Peer, target: PeerId, message: m.Message) -> None:
+    def _send(self, peer: GossipPeer, target: PeerId, message: m.Message) -> None:
         other = peer.links.get(target)
         if other is None:
             return
-        size = line_bytes(message)
+        size = wire_bytes(message)
         self.messages += 1
         peer.sent_bytes += size
         if self.random.random() >= self.loss and peer.side == other.side:
             delay_s = self._latency() + (self.random.random() * SLOW_S if peer.slow or other.slow else 0.0)
             self.after(delay_s, self._deliver, other, peer, message, size)
 
-    def _deliver(self, peer: Peer, source: Peer, message: m.Message, size: int) -> None:
+    def _deliver(self, peer: GossipPeer, source: GossipPeer, message: m.Message, size: int) -> None:
         if peer.alive and peer.links.get(source.id) is source:
             peer.received_bytes += size
             if peer.hostile and not source.hostile and isinstance(message, m.PeerRecords):
@@ -361,7 +361,7 @@ class SimulatedCommunity:
             peer.gossip.handle(Instant(self.now), received)
             self._perform(peer)
 
-    def _dial(self, peer: Peer, dial: Dial) -> None:
+    def _dial(self, peer: GossipPeer, dial: Dial) -> None:
         other = self._at.get(dial.addresses[0])
         reachable = other is not None and other.side == peer.side and dial.peer in ("", other.id)
         took_s = 2 * self._latency()
@@ -372,7 +372,7 @@ class SimulatedCommunity:
         else:
             self.after(self.limits.dial_timeout_s, self._refuse, peer, dial)
 
-    def _link(self, peer: Peer, other: Peer, dial: Dial) -> None:
+    def _link(self, peer: GossipPeer, other: GossipPeer, dial: Dial) -> None:
         if not (peer.alive and other.alive):
             self._refuse(peer, dial)
             return
@@ -389,26 +389,26 @@ class SimulatedCommunity:
         self._perform(peer)
         self._perform(other)
 
-    def _refuse(self, peer: Peer, dial: Dial) -> None:
+    def _refuse(self, peer: GossipPeer, dial: Dial) -> None:
         if peer.alive and dial.peer not in peer.links:
             peer.gossip.handle(
                 Instant(self.now), LinkDown(peer=dial.peer, reason="no answer", address=dial.addresses[0])
             )
             self._perform(peer)
 
-    def _drop(self, peer: Peer, target: PeerId) -> Peer | None:
+    def _drop(self, peer: GossipPeer, target: PeerId) -> GossipPeer | None:
         other = peer.links.pop(target, None)
         if other is not None:
             peer.idle -= not (peer.orchestrates or other.orchestrates)
         return other
 
-    def _unlink(self, peer: Peer, other: Peer, reason: str = "silent") -> None:
+    def _unlink(self, peer: GossipPeer, other: GossipPeer, reason: str = "silent") -> None:
         if peer.alive and peer.links.get(other.id) is other:
             self._drop(peer, other.id)
             peer.gossip.handle(Instant(self.now), LinkDown(peer=other.id, reason=reason))
             self._perform(peer)
 
-    def _evaluate(self, orchestrator: Peer) -> None:
+    def _evaluate(self, orchestrator: GossipPeer) -> None:
         """Compare what an orchestrator has found out with the truth."""
         view = orchestrator.gossip.view
         for known in view.changed_after(orchestrator.seen, len(view)):
@@ -427,7 +427,7 @@ class SimulatedCommunity:
 
     # --- hostile peers --------------------------------------------------------------------------------------
 
-    def _do_harm(self, peer: Peer) -> None:
+    def _do_harm(self, peer: GossipPeer) -> None:
         """Lie to everybody: old records as new ones, forged ones, invented peers, false suspicions and verdicts."""
         if not self._stolen:
             return

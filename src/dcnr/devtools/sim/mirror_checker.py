@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Mapping
 from typing import Any
 
-from dcnr.devtools.sim.checkers import Watch
+from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.compute import Oracle
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.store import Store
@@ -22,13 +22,13 @@ from dcnr.store.mirror.markers import BEGUN
 
 
 def _entries(objects: Mapping[str, bytes], session: SessionId) -> list[Entry]:
-    found: list[Entry] = []
-    while (data := objects.get(log_key(session, len(found) + 1))) is not None:
-        found.append(Entry.from_bytes(data))
-    return found
+    entries: list[Entry] = []
+    while (data := objects.get(log_key(session, len(entries) + 1))) is not None:
+        entries.append(Entry.from_bytes(data))
+    return entries
 
 
-def _folded(entries: list[Entry]) -> SessionState:
+def _session_state(entries: list[Entry]) -> SessionState:
     state = SessionState()
     for entry in entries:
         state = apply_entry(state, entry)
@@ -55,7 +55,7 @@ def _complete(objects: Mapping[str, bytes], session: SessionId, commit: Base, al
     return bool(states) and all(key == also or key in objects or shared_key(key) in objects for key in states)
 
 
-class Histories(Watch):
+class MirrorChecker(WorldChecker):
     """Replaces the checkers of sessions, which know one log for each. ``mirror``: the second store."""
 
     def __init__(self, world: Timeline, store: Store, mirror: Store, oracle: Oracle, **others: Any) -> None:
@@ -111,7 +111,7 @@ class Histories(Watch):
             return
         if record_key(session) not in objects or (entry.index > 1 and log_key(session, entry.index - 1) not in objects):
             raise Violation("MirrorOrder", f"{key} is copied before its record, or before the entry in front of it")
-        kept = _folded(_entries(self.written, session)).commits
+        kept = _session_state(_entries(self.written, session)).commits
         if entry.kind is Kind.COMMIT and _commit(entry) in kept and not _complete(objects, session, _commit(entry)):
             raise Violation("MirrorOrder", f"Commit({entry.body['step']}) is copied before its objects")
 
@@ -143,17 +143,17 @@ class Histories(Watch):
         own = sorted(sessions - self._lost_ids)
         if len(own) != 1:
             raise Violation("NewIds", f"the continued store has the sessions {own}")
-        commit, oracle = _folded(_entries(objects, own[0])).newest(), self._oracle
+        commit, oracle = _session_state(_entries(objects, own[0])).newest(), self._oracle
         if commit.step != oracle.recipe.steps or not _complete(objects, own[0], commit):
             raise Violation("CheckpointAtomic", f"the continued session ends with the commit of step {commit.step}")
         for vnode in oracle.kernels.stateful:
-            right = hashlib.sha256(oracle.stored(vnode, commit.step).to_bytes()).hexdigest()
-            if not any(right in key for key in _states(objects, own[0], commit)):
+            expected = hashlib.sha256(oracle.stored(vnode, commit.step).to_bytes()).hexdigest()
+            if not any(expected in key for key in _states(objects, own[0], commit)):
                 raise Violation("Oracle", f"the last state of {vnode} is not the oracle's")
 
     # What follows needs one log for each session.
 
-    def durable_entry(self, key: str, tell: Any) -> None: ...
+    def notify_entry(self, key: str, notify: Any) -> None: ...
 
     def deleted(self, key: str) -> None: ...
 

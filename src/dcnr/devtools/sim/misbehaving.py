@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.worker import Executor, state_sha256
 from dcnr.machine import TensorRef
 from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
@@ -21,7 +21,7 @@ Sent = tuple[Digest, tuple[int, ...], str]
 class MisbehavingExecutor(Executor):
     """The twin of :class:`dcnr.compute.misbehaving.MisbehavingExecutor`."""
 
-    def __init__(self, table: Table, oracles: Sequence[Oracle], kind: str) -> None:
+    def __init__(self, table: HandleTable, oracles: Sequence[Oracle], kind: str) -> None:
         super().__init__(table, oracles, all_honest=False)
         self._misbehaviour = Misbehaviour(kind)
         self._last: dict[tuple[bool, int], list[Sent]] = {}
@@ -33,24 +33,24 @@ class MisbehavingExecutor(Executor):
             return super().execute(task)
         match task:
             case Forward():
-                given = self._values(task.inputs)
+                inputs = self._values(task.inputs)
                 forward = super().execute(task)
-                return replace(forward, outputs=self._sent(lie, (True, task.segment.index), given, forward.outputs))
+                return replace(forward, outputs=self._sent(lie, (True, task.segment.index), inputs, forward.outputs))
             case Backward():
-                given = self._values(task.grads)
+                inputs = self._values(task.grads)
                 backward = super().execute(task)
-                return replace(backward, grads=self._sent(lie, (False, task.segment.index), given, backward.grads))
+                return replace(backward, grads=self._sent(lie, (False, task.segment.index), inputs, backward.grads))
             case Update() if lie.change is Tampering.FLIPPED:
                 return super().execute(replace(task, grad_scale=-task.grad_scale))
             case Update():
-                with self._put_back(task.states):
+                with self._restoring_weights(task.states):
                     update = super().execute(task)
                 states = self._states(task.states).items() if task.hashes else ()
                 hashes = tuple((v, state_sha256(state)) for v, state in states)
                 return replace(update, hashes=hashes)
             case Snapshot():
-                with self._put_back(task.states) as found:
-                    for state in found:
+                with self._restoring_weights(task.states) as restored:
+                    for state in restored:
                         state.weights = digest("corrupt", state.weights)
                     return super().execute(task)
             case _:
@@ -60,30 +60,30 @@ class MisbehavingExecutor(Executor):
         return [(self._table.get(ref.handle), ref.shape, ref.dtype) for ref in refs]
 
     def _sent(
-        self, lie: Lie, of: tuple[bool, int], given: list[Sent], results: tuple[TensorRef, ...]
+        self, lie: Lie, of: tuple[bool, int], inputs: list[Sent], results: tuple[TensorRef, ...]
     ) -> tuple[TensorRef, ...]:
         """What is sent in place of ``results``. ``given``: the inputs of the task."""
-        right, last = self._values(results), self._last.get(of, [])
-        self._last[of] = right
-        others = [*given, *last] if lie.change is Tampering.COPIED else last
+        correct, last = self._values(results), self._last.get(of, [])
+        self._last[of] = correct
+        others = [*inputs, *last] if lie.change is Tampering.COPIED else last
         wrong = []
-        for ref, (value, shape, dtype) in zip(results, right, strict=True):
+        for ref, (value, shape, dtype) in zip(results, correct, strict=True):
             if lie.change in (Tampering.COPIED, Tampering.STALE):
-                found = next((other for other, *kind in others if kind == [shape, dtype]), value)
+                tampered = next((other for other, *kind in others if kind == [shape, dtype]), value)
             else:
                 part = {Tampering.ZERO: "", Tampering.NAN: NAN}.get(lie.change, value)
-                found = digest(lie.change.name, lie.noise, part)
+                tampered = digest(lie.change.name, lie.noise, part)
             self._table.release(ref.handle)
-            wrong.append(self._table.tensor(found, f"{lie.change.name} result", shape, dtype, digest=found))
+            wrong.append(self._table.tensor(tampered, f"{lie.change.name} result", shape, dtype, digest=tampered))
         return tuple(wrong)
 
     @contextmanager
-    def _put_back(self, states: States) -> Iterator[list[State]]:
+    def _restoring_weights(self, states: States) -> Iterator[list[State]]:
         """Afterwards, the weights are those from before."""
-        found = list(self._states(states).values())
-        before = [state.weights for state in found]
+        restored = list(self._states(states).values())
+        before = [state.weights for state in restored]
         try:
-            yield found
+            yield restored
         finally:
-            for state, weights in zip(found, before, strict=True):
+            for state, weights in zip(restored, before, strict=True):
                 state.weights = weights

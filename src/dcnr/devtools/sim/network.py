@@ -173,7 +173,7 @@ class Network:
             """A paused process accepts a connection, and answers when it continues, if that is early enough."""
             over = [False]
 
-            def goes_on() -> None:
+            def resumed() -> None:
                 if not over[0]:
                     over[0] = True
                     knock()
@@ -183,7 +183,7 @@ class Network:
                     over[0] = True
                     fail("timed out", 0)
 
-            world.on(target, goes_on, target.life)
+            world.on(target, resumed, target.life)
             world.after(world.random.randint(2_000_000, 4_000_000), timed_out)
 
         world.after(delay, knock)
@@ -321,10 +321,10 @@ class Network:
             if flush:
                 cut = max([cut, *(t for (p, _), t in link.last_arrival.items() if p == other.peer)])
             link.cut_at[other.peer] = cut
-            heard = cut + world.random.randint(0, 50_000)
+            noticed_us = cut + world.random.randint(0, 50_000)
             if slow and position == slow_end:
-                heard += world.random.randint(500_000, 4_000_000)
-            world.at_us(heard, self._closer(link, process, other, reason))
+                noticed_us += world.random.randint(500_000, 4_000_000)
+            world.at_us(noticed_us, self._closer(link, process, other, reason))
 
     def _closer(self, link: Link, process: Process, other: Process, reason: str) -> Any:
         def close() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.devtools.sim.data_parallel import ModelExecutor
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.pnode.tasks import Task
@@ -22,7 +22,7 @@ Reply = Callable[[Any, bool], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Start:
+class StartArguments:
     """Everything that a state machine needs when its process starts."""
 
     peer: PeerId
@@ -37,7 +37,7 @@ class Start:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Serving:
+class ServingProcess:
     """A process that answers."""
 
     model: ServeModel
@@ -59,7 +59,7 @@ class Process:
     peer: PeerId
     address: str
     capabilities: Capabilities
-    build: Callable[[Start], Any]
+    build: Callable[[StartArguments], Any]
     speed: float
     """Factor on every compute duration."""
     home: dict[str, bytes] = field(default_factory=dict)
@@ -79,13 +79,13 @@ class Process:
     incarnation: Incarnation = field(default_factory=lambda: Incarnation(boot=0, nonce=""))
     incarnations: dict[int, Incarnation] = field(default_factory=dict)
     """By life, for frames that arrive after their sender has died."""
-    table: Table = field(default_factory=Table)
+    table: HandleTable = field(default_factory=HandleTable)
     executor: Executor | None = None
     model: ModelExecutor | None = None
     """The process for complete models."""
-    model_tasks: deque[tuple[int, Any]] = field(default_factory=deque)
+    queued_microbatches: deque[tuple[int, Any]] = field(default_factory=deque)
     """Microbatches that it has not begun."""
-    modelling: bool = False
+    computing_microbatch: bool = False
     """It computes a microbatch."""
     closed_by: int = 0
     """The task that has closed the model last. Those before it fail."""
@@ -96,7 +96,7 @@ class Process:
     """Deviation of its clock from the world's, in millionths."""
     links: dict[PeerId, Any] = field(default_factory=dict)
     requests: dict[int, Reply] = field(default_factory=dict)
-    servings: dict[str, Serving] = field(default_factory=dict)
+    servings: dict[str, ServingProcess] = field(default_factory=dict)
     """Its processes that answer questions to models."""
     queue: deque[tuple[int, Task]] = field(default_factory=deque)
     computing: bool = False

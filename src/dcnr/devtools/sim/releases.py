@@ -16,7 +16,7 @@ from dcnr.model.templates import gpt
 from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release, WeightsObject, description_key, entry_key, weights_key
 
-ANSWERING: Final = ("answers one", "answers two")
+SERVED: Final = ("answers one", "answers two")
 """Releases of a model that answers questions. The first one is the current one."""
 
 
@@ -49,11 +49,11 @@ def stored(
     return _added(a_release(name, network, objects := weights(oracle), tokenizer), network, objects, number)
 
 
-def answering(number: int) -> dict[str, bytes]:
-    """The objects of :data:`ANSWERING`, whose entries in the log begin with this number. Nobody reads their weights."""
+def served(number: int) -> dict[str, bytes]:
+    """The objects of :data:`SERVED`, whose entries in the log begin with this number. Nobody reads their weights."""
     network = analyse(gpt(layers=1, dim=4, heads=1, vocab=50, context=40).definition())
     stored: dict[str, bytes] = {}
-    for name in reversed(ANSWERING):
+    for name in reversed(SERVED):
         objects: dict[str, bytes] = {
             vnode: f"{name} {vnode}".encode()
             for vnode, info in rewritten(network, TRAINING).vnodes.items()

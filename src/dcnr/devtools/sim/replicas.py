@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dcnr import machine as e
 from dcnr.devtools.sim.community import signer_of
-from dcnr.devtools.sim.process import Process, Serving
+from dcnr.devtools.sim.process import Process, ServingProcess
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, Unavailable, Unreachable
 from dcnr.membership.identity import sign
@@ -24,14 +24,14 @@ _SLOTS: Final = 2
 """Answers that a process writes at once."""
 
 
-def drawn(model: str, text: Sequence[int], seed: int) -> int:
+def next_token(model: str, text: Sequence[int], seed: int) -> int:
     """The next token."""
     return hashlib.sha256(repr((model, list(text), seed)).encode()).digest()[0] % VOCABULARY
 
 
-def receipt(process: Process, question: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
+def receipt(process: Process, request: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
     """What a PNode has to sign about its answer."""
-    return ResponseReceipt.of(question, process.peer, _CLASS, VOCABULARY, tokens)
+    return ResponseReceipt.of(request, process.peer, _CLASS, VOCABULARY, tokens)
 
 
 def signed(receipt: ResponseReceipt) -> m.Signed:
@@ -39,7 +39,7 @@ def signed(receipt: ResponseReceipt) -> m.Signed:
     return sign(signer_of(receipt.peer), ANSWER, receipt.to_bytes())
 
 
-class Servings:
+class ServingProcesses:
     """Those of all PNodes."""
 
     def __init__(self, world: Timeline) -> None:
@@ -50,72 +50,76 @@ class Servings:
     # --- effects -------------------------------------------------------------------------------------------
 
     def serve(self, process: Process, model: m.ServeModel) -> None:
-        one = process.servings[model.serving] = Serving(model=model)
+        replica = process.servings[model.serving] = ServingProcess(model=model)
         self.names[model.serving[:12]] = model.name
 
         def ready() -> None:
-            if process.servings.get(model.serving) is one and not one.stopping:
-                one.ready = True
-                self._tell(process, one)
+            if process.servings.get(model.serving) is replica and not replica.stopping:
+                replica.ready = True
+                self._report(process, replica)
 
         self._world.after(self._world.random.randint(1_000, 5_000_000), ready, process)
 
     def permit(self, process: Process, serving: str, tokens: tuple[str, ...]) -> None:
-        if (one := process.servings.get(serving)) is not None:
-            one.tokens = tokens
+        if (replica := process.servings.get(serving)) is not None:
+            replica.tokens = tokens
 
     def stop(self, process: Process, serving: str, patience_s: float) -> None:
-        one = process.servings[serving]
-        one.stopping = True
-        if one.open or one.waiting:
-            self._world.after(round(1e6 * patience_s), lambda: self.end(process, one), process)
+        replica = process.servings[serving]
+        replica.stopping = True
+        if replica.open or replica.waiting:
+            self._world.after(round(1e6 * patience_s), lambda: self.end(process, replica), process)
         else:
-            self.end(process, one)
+            self.end(process, replica)
 
-    def end(self, process: Process, one: Serving, reason: str = "") -> None:
+    def end(self, process: Process, replica: ServingProcess, reason: str = "") -> None:
         """The process ends; with a ``reason`` by itself."""
-        serving = one.model.serving
-        if process.servings.get(serving) is not one:
+        serving = replica.model.serving
+        if process.servings.get(serving) is not replica:
             return
         del process.servings[serving]
-        self._lose(one, Unavailable("the process that computed the answer has ended"))
+        self._fail_requests(replica, Unavailable("the process that computed the answer has ended"))
         event = e.Served(serving=serving, state="failed" if reason else "ended", reason=reason)
         self._later(lambda: self._world.deliver(process, event), process)
 
     def died(self, process: Process, *, slow: bool) -> None:
         """With ``slow``, connections are not closed."""
-        for one in process.servings.values():
+        for replica in process.servings.values():
             if not slow:
-                self._lose(one, Unreachable("the connection is lost"))
+                self._fail_requests(replica, Unreachable("the connection is lost"))
         process.servings.clear()
 
-    def _lose(self, one: Serving, error: Exception) -> None:
-        for step in one.steps:
+    def _fail_requests(self, replica: ServingProcess, error: Exception) -> None:
+        for step in replica.steps:
             self._later(lambda step=step: step.done() or step.set_exception(error))  # type: ignore[misc]
 
     def _later(self, act: Callable[[], object], process: Process | None = None) -> None:
         self._world.after(self._world.random.randint(1_000, 50_000), act, process)  # type: ignore[arg-type]
 
-    def _tell(self, process: Process, one: Serving) -> None:
+    def _report(self, process: Process, replica: ServingProcess) -> None:
         event = e.Served(
-            serving=one.model.serving,
+            serving=replica.model.serving,
             state="ready",
             progress=1.0,
             serving_class=_CLASS,
             tokens_per_s=20.0 / process.speed,
-            open=one.open,
-            waiting=one.waiting,
+            open=replica.open,
+            waiting=replica.waiting,
             slots=_SLOTS,
         )
-        self._later(lambda: process.servings.get(event.serving) is one and self._world.deliver(process, event), process)
+        self._later(
+            lambda: process.servings.get(event.serving) is replica and self._world.deliver(process, event), process
+        )
 
     def draw_again(self, process: Process, effect: e.DrawAgain) -> None:
         """Compute another PNode's answer."""
         answer = ResponseReceipt.from_bytes(effect.receipt)
         message = m.AnswerAudited(answer=answer.id, reason="this PNode does not have the model")
-        if (one := process.servings.get(answer.serving)) is not None and one.ready:
+        if (replica := process.servings.get(answer.serving)) is not None and replica.ready:
             text, seed = (*answer.prompt, *answer.tokens), answer.sampling.seed
-            tokens = tuple(drawn(one.model.name, text[:place], seed) for place in range(len(answer.prompt), len(text)))
+            tokens = tuple(
+                next_token(replica.model.name, text[:place], seed) for place in range(len(answer.prompt), len(text))
+            )
             own = replace(answer, peer=process.peer, tokens=tokens, audit=answer.id)
             message = m.AnswerAudited(answer=answer.id, receipt=(signed(own),))
         event = e.DrawnAgain(peer=effect.peer, message=message)
@@ -123,55 +127,55 @@ class Servings:
 
     # --- questions -----------------------------------------------------------------------------------------
 
-    async def answer(self, process: Process, question: m.Ask) -> AsyncGenerator[m.Answered]:
+    async def answer(self, process: Process, request: m.Ask) -> AsyncGenerator[m.Answered]:
         """What a PNode answers, as soon as a question has arrived."""
-        one = process.servings.get(question.serving)
+        replica = process.servings.get(request.serving)
         if process.machine is None:
             raise Unreachable("its port refuses connections")
-        if one is None or not one.ready or one.stopping or not one.tokens:
+        if replica is None or not replica.ready or replica.stopping or not replica.tokens:
             raise Unavailable("this PNode does not answer questions to this model, or not yet")
-        if question.token not in one.tokens:
+        if request.token not in replica.tokens:
             raise Refused("the permission to ask this PNode is wrong or too old")
-        text, runs = list(question.prompt), False
-        one.waiting += 1
+        text, runs = list(request.prompt), False
+        replica.waiting += 1
         try:
-            while one.open == _SLOTS:
-                self._tell(process, one)
-                await self._step(process, one, 1_000_000)
+            while replica.open == _SLOTS:
+                self._report(process, replica)
+                await self._step(process, replica, 1_000_000)
                 yield m.Answered()
-            one.waiting, one.open, runs = one.waiting - 1, one.open + 1, True
-            self._tell(process, one)
-            await self._step(process, one, 1_000 * len(text))
-            for given in range(question.given + 1, question.max_tokens + 1):
-                await self._step(process, one, round(50_000 * process.speed))
-                if lost := self._lacks_a_part(one):
-                    self.end(process, one, f"{lost} with another pipeline stage of the model does not answer")
+            replica.waiting, replica.open, runs = replica.waiting - 1, replica.open + 1, True
+            self._report(process, replica)
+            await self._step(process, replica, 1_000 * len(text))
+            for given in range(request.given + 1, request.max_tokens + 1):
+                await self._step(process, replica, round(50_000 * process.speed))
+                if lost := self._lost_stage(replica):
+                    self.end(process, replica, f"{lost} with another pipeline stage of the model does not answer")
                     raise Unavailable("the process that computed the answer has ended")
-                text.append(drawn(one.model.name, text, question.sampling.seed))
-                last = given == question.max_tokens
+                text.append(next_token(replica.model.name, text, request.sampling.seed))
+                last = given == request.max_tokens
                 yield m.Answered(
                     tokens=(text[-1],),
                     finish=LENGTH if last else "",
-                    receipt=(signed(receipt(process, question, text[len(question.prompt) :])),) if last else (),
+                    receipt=(signed(receipt(process, request, text[len(request.prompt) :])),) if last else (),
                 )
         finally:
-            one.open, one.waiting = one.open - runs, one.waiting - (not runs)
-            if one.stopping and not one.open + one.waiting:
-                self.end(process, one)
-            elif process.servings.get(question.serving) is one:
-                self._tell(process, one)
+            replica.open, replica.waiting = replica.open - runs, replica.waiting - (not runs)
+            if replica.stopping and not replica.open + replica.waiting:
+                self.end(process, replica)
+            elif process.servings.get(request.serving) is replica:
+                self._report(process, replica)
 
-    async def _step(self, process: Process, one: Serving, delay_us: int) -> None:
+    async def _step(self, process: Process, replica: ServingProcess, delay_us: int) -> None:
         """Wait while the process works; for ever if its machine has lost its power."""
         step: Any = asyncio.get_running_loop().create_future()
-        one.steps[step] = None
+        replica.steps[step] = None
         self._world.after(delay_us, lambda: step.done() or step.set_result(None), process)
         try:
             await step
         finally:
-            del one.steps[step]
+            del replica.steps[step]
 
-    def _lacks_a_part(self, one: Serving) -> str:
-        hosts = {part.host.peer for part in one.model.parts}
+    def _lost_stage(self, replica: ServingProcess) -> str:
+        hosts = {part.host.peer for part in replica.model.parts}
         here = (p for p in self._world.processes if p.peer in hosts)
-        return next((p.name for p in here if p.machine is None or one.model.serving not in p.servings), "")
+        return next((p.name for p in here if p.machine is None or replica.model.serving not in p.servings), "")

@@ -12,14 +12,14 @@ from functools import lru_cache, partial
 from typing import Any
 
 from dcnr.devtools.sim import community, releases
-from dcnr.devtools.sim.client import Client
-from dcnr.devtools.sim.compute import Oracle, Rows
+from dcnr.devtools.sim.client import TrainingClient
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle
 from dcnr.devtools.sim.faults import Faults
-from dcnr.devtools.sim.inference_clients import Users
+from dcnr.devtools.sim.inference_clients import InferenceClients
 from dcnr.devtools.sim.patching import Machines, Patch, load
-from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
-from dcnr.devtools.sim.timeline import written
+from dcnr.devtools.sim.timeline import trace_line
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
 from dcnr.ids import PeerId, VNodeId
@@ -46,7 +46,7 @@ SOLVED_MOST = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class SeedResult:
     """The result of a seed. ``trace``: readable lines; if no trace was requested, the last 40 before a violation."""
 
     seed: int
@@ -64,9 +64,9 @@ class Outcome:
     def summary(self) -> str:
         """One line."""
         s = self.stats
-        told = f"{s['ended'] or 'no end'} after {s['virtual_s']:.1f} virtual s, {s['entries']} entries, {s['rollbacks']} rollbacks"
+        text = f"{s['ended'] or 'no end'} after {s['virtual_s']:.1f} virtual s, {s['entries']} entries, {s['rollbacks']} rollbacks"
         faults = ", ".join(s["faults"]) or "no faults"
-        return f"{told} ({faults})" if self.ok else f"{self.violation} ({faults})"
+        return f"{text} ({faults})" if self.ok else f"{self.violation} ({faults})"
 
     @property
     def replay(self) -> str:
@@ -131,15 +131,15 @@ def memory_of_pnodes(plan: Scenario, network: Network, solve: Any) -> int:
 
 
 @lru_cache(maxsize=4)
-def _solved_once(solve: Any) -> Any:
+def _memoized(solve: Any) -> Any:
     """``solve`` is a pure function, and owners ask again whenever something may have changed. A seed that runs again, with a bug or with
     fewer faults, also has problems of before."""
     known: dict[Any, Any] = {}
 
-    def value(name: str, found: Any) -> Any:
+    def value(name: str, content: Any) -> Any:
         if name == "network":
-            return found.id
-        return tuple(sorted(found.items())) if isinstance(found, Mapping) else found
+            return content.id
+        return tuple(sorted(content.items())) if isinstance(content, Mapping) else content
 
     def solved(problem: Problem) -> Any:
         key = tuple(value(f.name, getattr(problem, f.name)) for f in fields(problem))
@@ -181,7 +181,7 @@ def run_seed(
     trace: bool = False,
     only: Only = WHOLE,
     change: Callable[[Scenario], Scenario] = lambda plan: plan,
-) -> Outcome:
+) -> SeedResult:
     """Run a seed, or a part of it, until its end or the first violation. ``change``: run another scenario than the seed's."""
     with _garbage_at_the_end():
         return replace(_run(change(only.of(scenario(seed))), seed, load(tuple(patches)), trace), only=only)
@@ -200,13 +200,13 @@ def _garbage_at_the_end() -> Iterator[None]:
             gc.enable()
 
 
-def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
+def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResult:
     network = analyse(plan.definition)
     recipe = plan.recipe
     manifest = dataset(plan.context)
-    rows = Rows(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
+    rows = DatasetInfo(dataset=manifest.id, rows_train=manifest.rows("train", plan.context))
     oracles = [Oracle(network, each, rows) for each in plan.recipes]
-    solve = _solved_once(machines.solve)
+    solve = _memoized(machines.solve)
     not_finite = None
     if plan.not_finite and (updated := oracles[0].kernels.updated):
         not_finite = (VNodeId(updated[seed % len(updated)]), 1 + seed % recipe.steps)
@@ -218,7 +218,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
         columns=columns(plan.context),
         latency_us=plan.latency_us,
         store_delay_us=plan.store_delay_us,
-        store_habits=plan.store_habits,
+        store_quirks=plan.store_quirks,
         compute_us=plan.compute_us,
         keep_us=plan.keep_us,
         not_finite=not_finite,
@@ -241,18 +241,19 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
         process.clock_ppm = clock_ppm
     definition = canonical_json(network.definition)
     clients = [
-        Client(
+        TrainingClient(
             world,
             orchestrators,
             definition,
             manifest.id,
             checkers,
             nonce,
-            asked,
+            first_orchestrator,
             init_from=f"release {number}" if plan.released else "",
         )
-        for number, (checkers, nonce, asked) in enumerate(
-            zip(world.watch.sessions, ("the-only-session", "the-other-session"), (0, int(plan.apart)), strict=False), 1
+        for number, (checkers, nonce, first_orchestrator) in enumerate(
+            zip(world.checker.sessions, ("the-only-session", "the-other-session"), (0, int(plan.apart)), strict=False),
+            1,
         )
     ]
     for number, each in enumerate(oracles if plan.released else (), 1):
@@ -260,30 +261,30 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
     # Whoever has changed the plan may have left no PNode that can answer.
     questions = 0 if plan.community or plan.memory_share else plan.questions
     if questions:
-        world.store.objects.update(releases.answering(1 + len(oracles) * plan.released))
+        world.store.objects.update(releases.served(1 + len(oracles) * plan.released))
     # In a community, the session then continues once without the PNode that has failed twice.
-    world.watch.causes = 0 if not_finite is None else 1 + plan.community
+    world.checker.causes = 0 if not_finite is None else 1 + plan.community
     faults = Faults(world, clients, orchestrators, pnodes, plan)
-    users = Users(world, machines.client, orchestrators, questions, faults.token)
+    inference_clients = InferenceClients(world, machines.client, orchestrators, questions, faults.token)
     ended_us = [0]
-    look_us = 0
+    next_check_us = 0
 
     def done() -> bool:
-        nonlocal look_us
-        if not all(client.ended for client in clients) or faults.resume_due or users.open:
+        nonlocal next_check_us
+        if not all(client.ended for client in clients) or faults.resume_due or inference_clients.open:
             ended_us[0] = 0
             return False
         if ended_us[0] == 0:
             ended_us[0] = world.now_us
         calm_us = max(ended_us[0], faults.last_us)
-        world.watch.calm(calm_us)
+        world.checker.calm(calm_us)
         settled_us = world.now_us - calm_us
-        if settled_us < CALM_US or world.now_us < look_us:
+        if settled_us < CALM_US or world.now_us < next_check_us:
             return False
-        look_us = world.now_us + 1_000_000
+        next_check_us = world.now_us + 1_000_000
         if settled_us >= SETTLE_US + world.store.answer_us_max:
             return True
-        return not world.watch.unanswered() and not any(p.table.live() for p in world.live_processes())
+        return not world.checker.stuck_flows() and not any(p.table.live() for p in world.live_processes())
 
     allowance_us = _allowance_us(plan, network)
     violation = ""
@@ -293,21 +294,21 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
         for number, client in enumerate(clients):
             world.at_us(world.random.randint(0, 1_000_000 * (1 + number)), client.start)
         if not world.run(lambda: max(faults.last_us, ended_us[0]) + allowance_us, done):
-            if all(client.ended for client in clients) and users.open:
-                raise Violation("Answers", f"questions {list(users.open)} wait for ever")
+            if all(client.ended for client in clients) and inference_clients.open:
+                raise Violation("Answers", f"questions {list(inference_clients.open)} wait for ever")
             state = "; ".join(f"step {c.seen} of {c.steps}, log of {len(c.checkers.log)} entries" for c in clients)
             raise Violation("LiveAndCalm", f"no end {allowance_us / 1e6:.0f} s after the last fault: {state}")
         for client in clients:
-            _judge(client, faults, not_finite is not None or any(kind == NAN for _, kind in plan.liars))
-        world.watch.at_end()
-    except Violation as found:
-        violation = str(found) if str(found).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {found}"
-    users.end()
-    return Outcome(
+            _check_ending(client, faults, not_finite is not None or any(kind == NAN for _, kind in plan.liars))
+        world.checker.at_end()
+    except Violation as error:
+        violation = str(error) if str(error).startswith("t=") else f"t={world.now_us / 1e6:.6f} world: {error}"
+    inference_clients.end()
+    return SeedResult(
         seed=seed,
         violation=violation,
         trace_digest=world.trace_digest(),
-        trace=tuple(written(entry) for entry in world.lines) if violation or trace else (),
+        trace=tuple(trace_line(entry) for entry in world.lines) if violation or trace else (),
         stats={
             "virtual_s": world.now_us / 1e6,
             "events": world.handled,
@@ -317,17 +318,17 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> Outcome:
             "reason": "; ".join(filter(None, (client.reason for client in clients))),
             "waited": sum("waiting" in client.events for client in clients),
             "faults": tuple(faults.struck),
-            "rollbacks": sum(each.rollbacks for each in world.watch.sessions),
-            "entries": sum(len(each.log) for each in world.watch.sessions),
-            "acquires": max(each.acquires for each in world.watch.sessions),
-            "marks": world.calm.whole,
+            "rollbacks": sum(each.rollbacks for each in world.checker.sessions),
+            "entries": sum(len(each.log) for each in world.checker.sessions),
+            "acquires": max(each.acquires for each in world.checker.sessions),
+            "marks": world.liveness.completed,
             "ghosts": world.store.ghosts,
             "list_lags": world.store.list_lags,
-            "wrong": world.watch.wrong,
-            "wrong_at_end": world.watch.wrong_at_end,
-            "quarantined": world.watch.quarantined,
-            "corrections": world.watch.corrections,
-            "recomputed": world.watch.recomputed,
+            "wrong": world.checker.wrong,
+            "wrong_at_end": world.checker.wrong_at_end,
+            "quarantined": world.checker.quarantined,
+            "corrections": world.checker.corrections,
+            "recomputed": world.checker.recomputed,
         },
     )
 
@@ -350,7 +351,7 @@ def slowest_us(plan: Scenario, network: Network) -> int:
     )
 
 
-def _judge(client: Client, faults: Faults, not_finite: bool) -> None:
+def _check_ending(client: TrainingClient, faults: Faults, not_finite: bool) -> None:
     """Check that the session ended in a way that its faults allow. ``not_finite``: it may have numbers that are not."""
     kinds = set(faults.struck)
     allowed = {"finished"}
@@ -373,7 +374,7 @@ def _peer(seed: int) -> PeerId:
 def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: int, name: str = "") -> Process:
     name = name or (f"orchestrator-{number + 1}" if plan.orchestrators > 1 else "orchestrator")
 
-    def build(start: Start) -> Any:
+    def build(start: StartArguments) -> Any:
         return machines.orchestrator(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -382,7 +383,7 @@ def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: i
             limits=plan.limits,
             seed=start.seed,
             wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
-            on_phase=world.watch.phase,
+            on_phase=world.checker.phase,
             lineage=process.lineage,
             **(community.orchestrator(start) if plan.community else {}),
         )
@@ -406,7 +407,7 @@ def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, mem
     if plan.recipe.gradient_bits:
         capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
 
-    def build(start: Start) -> Any:
+    def build(start: StartArguments) -> Any:
         return machines.pnode(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -446,13 +447,13 @@ def _capabilities(name: str, numeric_class: str, memory_bytes: int, speed: float
     )
 
 
-def _one(seed: int, trace: bool = False, only: Only = WHOLE) -> Outcome:
+def _one(seed: int, trace: bool = False, only: Only = WHOLE) -> SeedResult:
     return run_seed(seed, trace=trace, only=only)
 
 
 def run(
-    seeds: Sequence[int], jobs: int = 1, trace: bool = False, only: Only = WHOLE, one: Callable[..., Outcome] = _one
-) -> Iterator[Outcome]:
+    seeds: Sequence[int], jobs: int = 1, trace: bool = False, only: Only = WHOLE, one: Callable[..., SeedResult] = _one
+) -> Iterator[SeedResult]:
     """Outcomes in the order of the seeds. ``one``: another kind of run than :func:`run_seed`."""
     if jobs <= 1:
         yield from map(partial(one, trace=trace, only=only), seeds)

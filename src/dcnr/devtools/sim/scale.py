@@ -15,14 +15,14 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import LIMITS, Limits
-from dcnr.devtools.sim.bandwidth import Line, LinedDataService, Lines
-from dcnr.devtools.sim.cost_model import SizeExecutor, Sizes, kind_of
+from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDataService
+from dcnr.devtools.sim.cost_model import CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Driver
-from dcnr.devtools.sim.process import Process, Start
+from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import dataset
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.violation import Violation
-from dcnr.devtools.sim.worker import ComputeError
+from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
@@ -38,7 +38,7 @@ from dcnr.session.dataset import manifest_key
 from dcnr.session.events import LAST_KINDS, Placed, StepDone, parse
 from dcnr.session.recipe import FEATURES, Recipe
 
-SERVER = Line(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
+SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
 """The line of the orchestrator, which has the store."""
 MEMORY_BYTES = 16 << 30
 _STORE_DELAY_US = (1_000, 5_000)
@@ -48,14 +48,21 @@ _JOINING_US = 5_000_000
 _PAUSE_BYTES = 64 << 10
 """Lines are shared anew at most once in the time of so many bytes."""
 _CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
-_RARER = ("heartbeat_interval_s", "yellow_after_s", "red_after_s", "red_most_s", "stored_repeat_s", "lease_s")
+_STRETCHED_LIMITS = (
+    "heartbeat_interval_s",
+    "yellow_after_s",
+    "red_after_s",
+    "red_most_s",
+    "stored_repeat_s",
+    "lease_s",
+)
 _BATCH_US = 10_000
 """The driver of a busy orchestrator asks for the deadline after a batch of events, here those of this time."""
 _CLASS = "1" * 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Setting:
+class ScaleSetting:
     """A session on text, and its machines."""
 
     definition: Definition
@@ -63,19 +70,19 @@ class Setting:
     recipe: Recipe
     gflops: tuple[float, ...]
     """Of each PNode."""
-    line: Line
+    line: Bandwidth
     """Of each PNode."""
     latency_us: tuple[int, int]
     """In one direction, the least and the most of a pair."""
     stay_s: float = 0.0
     """Mean time after which a PNode is killed, and a new one of the same speed starts; 0 = never."""
-    rarer: int = 1
+    heartbeat_factor: int = 1
     """Heartbeats are so many times rarer than real ones, because they would be most of the events. That changes no step as long as PNodes
     close their links when they leave. The orchestrator's time for them counts so many times."""
 
     @property
     def limits(self) -> Limits:
-        return replace(LIMITS, **{name: getattr(LIMITS, name) * self.rarer for name in _RARER})
+        return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED_LIMITS})
 
     def problem(self) -> Problem:
         """What ``dcnr plan`` would be asked."""
@@ -93,7 +100,7 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Measured:
+class ScaleResult:
     """Of the steps after the start, in which everybody gets the complete weights."""
 
     start_s: float
@@ -117,13 +124,13 @@ class Measured:
 class _Worker:
     """Microbatches one at a time, and everything else beside them, in order."""
 
-    executor: SizeExecutor
+    executor: CostModelExecutor
     microbatches: deque[e.Compute] = field(default_factory=deque)
     others: deque[e.Compute] = field(default_factory=deque)
 
 
 @dataclass(slots=True)
-class _Times:
+class _StepTimes:
     """When something has happened in a step."""
 
     applied_us: list[int] = field(default_factory=list)
@@ -134,12 +141,12 @@ class _Times:
     """At the updater that has finished last."""
 
 
-class Crowd(Driver):
+class ScaleWorld(Driver):
     """See the module's docstring."""
 
-    data: LinedDataService
+    data: ThrottledDataService
 
-    def __init__(self, setting: Setting, seed: int, clock: Callable[[], float] = lambda: 0.0) -> None:
+    def __init__(self, setting: ScaleSetting, seed: int, clock: Callable[[], float] = lambda: 0.0) -> None:
         """``clock``: the computing time of this process, in seconds. It influences nothing."""
         super().__init__(
             seed=seed,
@@ -147,19 +154,19 @@ class Crowd(Driver):
             planner=partial(self._timed, 1, solve),
             latency_us=setting.latency_us,
             store_delay_us=_STORE_DELAY_US,
-            store_habits=Habits(),
+            store_quirks=StoreQuirks(),
             trace=False,
         )
         self._setting = setting
         self._clock = clock
         problem = setting.problem()
-        self._sizes = Sizes(problem.network, setting.recipe, costs_of(problem))
-        self._lines = Lines(self, round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s))
+        self._sizes = CostModel(problem.network, setting.recipe, costs_of(problem))
+        self._lines = SharedBandwidth(self, round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s))
         columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))
-        self.data = LinedDataService(self, self.store, self.network, columns, self._lines)
+        self.data = ThrottledDataService(self, self.store, self.network, columns, self._lines)
         self.data.on_carried = self._carried
         self._workers: dict[str, _Worker] = {}
-        self._times: dict[int, _Times] = {}
+        self._times: dict[int, _StepTimes] = {}
         self._done_us: list[int] = []
         """When the client has heard of each step."""
         self._counts: Counter[str] = Counter()
@@ -168,7 +175,7 @@ class Crowd(Driver):
         self._arming = False
         self._orchestrator = self._add("orchestrator", 0.0, SERVER, self._build_orchestrator)
 
-    def measure(self, steps: int, patience_s: float) -> Measured:
+    def measure(self, steps: int, patience_s: float) -> ScaleResult:
         """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
         self.start(self._orchestrator)
         for gflops in self._setting.gflops:
@@ -181,7 +188,7 @@ class Crowd(Driver):
         self._run_to(first + steps, patience_s)
         done_us, setting = self._done_us[first - 1 : first + steps], self._setting
         seconds = (done_us[-1] - done_us[0]) / 1e6
-        return Measured(
+        return ScaleResult(
             start_s=(done_us[0] - 2 * _JOINING_US) / 1e6,
             step_s=tuple((end - begin) / 1e6 for begin, end in pairwise(done_us)),
             tokens_per_s=steps * setting.recipe.batch_size * setting.context / seconds,
@@ -200,14 +207,14 @@ class Crowd(Driver):
             )
 
     def _phases_s(self, steps: range) -> dict[str, float]:
-        found = dict.fromkeys(("weights", "microbatches", "sums", "update"), 0.0)
+        phases_s = dict.fromkeys(("weights", "microbatches", "sums", "update"), 0.0)
         for step in steps:
             before, times = self._times[step - 1], self._times[step]
             applied_us = min(median(before.applied_us or [before.updated_us]), times.credited_us)
             ends = before.updated_us, applied_us, times.credited_us, times.gathered_us, times.updated_us
-            for name, begin, end in zip(tuple(found), ends, ends[1:], strict=False):
-                found[name] += (end - begin) / 1e6 / len(steps)
-        return found
+            for name, begin, end in zip(tuple(phases_s), ends, ends[1:], strict=False):
+                phases_s[name] += (end - begin) / 1e6 / len(steps)
+        return phases_s
 
     def _carried(self, source: Process, sink: Process, data: bytes, size_bytes: int) -> None:
         if source is not self._orchestrator:
@@ -215,7 +222,7 @@ class Crowd(Driver):
 
     # --- processes -----------------------------------------------------------------------------------------
 
-    def _add(self, role: str, gflops: float, line: Line, build: Callable[[Start], Any]) -> Process:
+    def _add(self, role: str, gflops: float, line: Bandwidth, build: Callable[[StartArguments], Any]) -> Process:
         name = f"{role}-{len(self.processes)}"
         process = Process(
             name=name,
@@ -230,7 +237,7 @@ class Crowd(Driver):
         self._lines.connect(name, line)
         return process
 
-    def _build_orchestrator(self, start: Start) -> OrchestratorMachine:
+    def _build_orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         return OrchestratorMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -240,7 +247,7 @@ class Crowd(Driver):
             seed=start.seed,
         )
 
-    def _build_pnode(self, start: Start) -> PNodeMachine:
+    def _build_pnode(self, start: StartArguments) -> PNodeMachine:
         return PNodeMachine(
             peer=start.peer,
             incarnation=start.incarnation,
@@ -264,7 +271,7 @@ class Crowd(Driver):
             self.after(round(1e6 * self.random.expovariate(1 / self._setting.stay_s)), leave)
 
     def _equip(self, process: Process) -> None:
-        self._workers[process.name] = _Worker(SizeExecutor(process, self._sizes))
+        self._workers[process.name] = _Worker(CostModelExecutor(process, self._sizes))
 
     def _died(self, process: Process, slow: bool) -> None:
         self.data.died(process)
@@ -288,11 +295,11 @@ class Crowd(Driver):
             call(m.CreateSession(network=created.network, dataset=manifest.id, recipe=recipe, nonce="scale"), follow)
 
         def follow(created: m.SessionCreated) -> None:
-            call(m.FollowSession(session=created.session, after_step=0), self._heard)
+            call(m.FollowSession(session=created.session, after_step=0), self._on_event)
 
         call(m.CreateNetwork(definition=canonical_json(setting.definition)), create)
 
-    def _heard(self, record: Any) -> None:
+    def _on_event(self, record: Any) -> None:
         if not isinstance(record, m.EventRecord):
             return
         if record.kind in LAST_KINDS:
@@ -313,10 +320,10 @@ class Crowd(Driver):
         now = e.Instant(self.local_s(process))
         if process is self._orchestrator:
             rare = isinstance(event, e.Received) and isinstance(event.message, m.Heartbeat)
-            effects = self._timed(self._setting.rarer if rare else 1, process.machine.handle, now, event)
+            effects = self._timed(self._setting.heartbeat_factor if rare else 1, process.machine.handle, now, event)
             if not self._arming:
                 self._arming = True
-                self.after(_BATCH_US * self._setting.rarer, self._arm_orchestrator)
+                self.after(_BATCH_US * self._setting.heartbeat_factor, self._arm_orchestrator)
         else:
             effects = process.machine.handle(now, event)
             self._arm(process)
@@ -326,7 +333,7 @@ class Crowd(Driver):
 
     def _arm_orchestrator(self) -> None:
         self._arming = False
-        self._timed(self._setting.rarer, self._arm, self._orchestrator)
+        self._timed(self._setting.heartbeat_factor, self._arm, self._orchestrator)
 
     def _timed(self, times: int, work: Callable[..., Any], *arguments: Any) -> Any:
         """Count it so many times as work of the orchestrator."""
@@ -361,7 +368,7 @@ class Crowd(Driver):
             if worker.microbatches and worker.microbatches[0] is not running:
                 self._begin(process, worker, worker.microbatches)
         if isinstance(first.what, t.UpdateModel):
-            self._times.setdefault(first.what.step, _Times()).gathered_us = self.now_us
+            self._times.setdefault(first.what.step, _StepTimes()).gathered_us = self.now_us
 
         def finish() -> None:
             if not queue or queue[0] is not first:
@@ -377,13 +384,13 @@ class Crowd(Driver):
     def _execute(self, worker: _Worker, compute: e.Compute) -> e.Event:
         try:
             result = worker.executor.execute(compute.what)
-        except ComputeError as error:
+        except KernelError as error:
             return e.ComputeFailed(task=compute.task, reason=str(error))
         match compute.what:
             case t.Open():
                 self._counts["opened"] += 1
             case t.Credit(step=step):
-                self._times.setdefault(step, _Times()).credited_us = self.now_us
+                self._times.setdefault(step, _StepTimes()).credited_us = self.now_us
             case t.UpdateModel(step=step):
                 self._times[step].updated_us = self.now_us
             case t.ApplyUpdate(step=step):
@@ -395,7 +402,7 @@ def _peer(number: int) -> PeerId:
     return PeerId(f"{number:032x}")
 
 
-def _capabilities(name: str, gflops: float, line: Line) -> m.Capabilities:
+def _capabilities(name: str, gflops: float, line: Bandwidth) -> m.Capabilities:
     return m.Capabilities(
         cores=1,
         memory_bytes=MEMORY_BYTES,

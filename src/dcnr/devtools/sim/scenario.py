@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from dcnr.config import Limits
-from dcnr.devtools.sim.store import Habits
+from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.errors import UsageError
 from dcnr.model.builder import Graph, Symbol
 from dcnr.model.graph import Definition
@@ -17,7 +17,7 @@ from dcnr.session.recipe import Recipe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fault:
+class ScenarioFault:
     """``trigger``: ``step`` (opened), ``entry``, ``rollback`` or ``acquire`` (durable), or ``time``; ``when``: its number,
     or microseconds.
 
@@ -53,12 +53,12 @@ class Scenario:
     """Memory as a share of what the model needs on one PNode; 0 = plenty."""
     latency_us: tuple[int, int]
     store_delay_us: tuple[int, int]
-    store_habits: Habits
+    store_quirks: StoreQuirks
     compute_us: tuple[int, int]
     keep_us: tuple[int, int]
     """Time to write a state, from a few kilobytes to so many megabytes that steps pass meanwhile."""
     not_finite: bool
-    faults: tuple[Fault, ...]
+    faults: tuple[ScenarioFault, ...]
     scatter: bool
     """Whether placements are random instead of computed, because no placement may influence a bit."""
     breaks_us: tuple[int, ...]
@@ -90,7 +90,7 @@ class Scenario:
         return (self.recipe,) if self.second is None else (self.recipe, self.second)
 
 
-def contributed(plan: Scenario) -> Scenario:
+def data_parallel(plan: Scenario) -> Scenario:
     """The same with sessions whose microbatches any PNode may compute, and more of them."""
 
     def whole(recipe: Recipe) -> Recipe:
@@ -109,8 +109,8 @@ def contributed(plan: Scenario) -> Scenario:
     return replace(plan, recipe=whole(plan.recipe), second=second, limits=limits)
 
 
-def crowded(plan: Scenario) -> Scenario:
-    """:func:`contributed`, with more steps and PNodes. Some join late, leave or are slow for a time, and updaters are lost. Half of the
+def with_contributor_faults(plan: Scenario) -> Scenario:
+    """:func:`data_parallel`, with more steps and PNodes. Some join late, leave or are slow for a time, and updaters are lost. Half of the
     sessions have a delay."""
     draw = random.Random(f"contributors {plan.recipe.seed}")
     pnodes, steps = plan.pnodes + draw.randint(0, 3), plan.recipe.steps * draw.choice((1, 1, 3))
@@ -119,7 +119,7 @@ def crowded(plan: Scenario) -> Scenario:
     # A session may wait for the PNode that joins, so its steps cannot be the trigger.
     faults = [replace(f, trigger="time", when=f.duration_us) if f.kind == "join" else f for f in more]
     return replace(
-        contributed(replace(plan, recipe=replace(plan.recipe, steps=steps, delay=plan.recipe.seed % 2))),
+        data_parallel(replace(plan, recipe=replace(plan.recipe, steps=steps, delay=plan.recipe.seed % 2))),
         pnodes=pnodes,
         speeds=(*plan.speeds, *(draw.choice((1.0, 1.5, 4.0)) for _ in range(pnodes - plan.pnodes))),
         trusted=draw.randint(1, pnodes) if plan.community else 0,
@@ -150,7 +150,7 @@ class Only:
     questions: int | None = None
     """0 = nobody asks a model."""
     contributors: int | None = None
-    """1 = the part is one of the :func:`crowded` scenario."""
+    """1 = the part is one of the :func:`with_contributor_faults` scenario."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
@@ -178,7 +178,7 @@ class Only:
 
     def of(self, plan: Scenario) -> Scenario:
         """Never more than the scenario has."""
-        plan = crowded(plan) if self.contributors else plan
+        plan = with_contributor_faults(plan) if self.contributors else plan
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
         return replace(
@@ -191,7 +191,7 @@ class Only:
             if plan.second is None or self.second == 0
             else replace(plan.second, steps=min(least["steps"], plan.second.steps)),
             breaks_us=() if self.breaks == 0 else plan.breaks_us,
-            store_habits=Habits() if self.habits == 0 else plan.store_habits,
+            store_quirks=StoreQuirks() if self.habits == 0 else plan.store_quirks,
             clocks_ppm=() if self.clocks == 0 else plan.clocks_ppm,
             not_finite=plan.not_finite and self.nonfinite != 0,
             questions=plan.questions if self.questions is None else min(self.questions, plan.questions),
@@ -207,7 +207,7 @@ class Only:
             yield replace(self, faults=tuple(i for i in kept if i != index))
         if now.breaks_us:
             yield replace(self, breaks=0)
-        if now.store_habits != Habits():
+        if now.store_quirks != StoreQuirks():
             yield replace(self, habits=0)
         if now.clocks_ppm:
             yield replace(self, clocks=0)
@@ -333,7 +333,7 @@ def scenario(seed: int) -> Scenario:
         memory_share=memory_share,
         latency_us=latency_us,
         store_delay_us=draw.choice(((200, 2_000), (5_000, 60_000))),
-        store_habits=Habits(failure_share=draw.choice((0.0, 0.0, 0.05, 0.2))),
+        store_quirks=StoreQuirks(failure_share=draw.choice((0.0, 0.0, 0.05, 0.2))),
         compute_us=draw.choice(((200, 2_000), (1_000, 30_000), (20_000, 200_000))),
         keep_us=(500, 30_000),
         not_finite=not_finite,
@@ -358,15 +358,15 @@ def scenario(seed: int) -> Scenario:
     later = random.Random(f"orchestrators {seed}")
     plan = replace(plan, orchestrators=later.choice((1, 2, 2, 3)))
     if plan.orchestrators > 1 and later.random() < 0.5:
-        plan = replace(plan, faults=(*plan.faults, *_succession(later)))
+        plan = replace(plan, faults=(*plan.faults, *_failover(later)))
     plan = replace(plan, recipe=replace(recipe, clip_scope=draw.choice(("network", "network", "network", "vnode"))))
     plan = replace(plan, community=random.Random(f"community {seed}").random() < 0.1)
     plan = replace(plan, released=random.Random(f"released {seed}").random() < 0.1)
-    plan = _leavers(seed, _disks(seed, _clocks(seed, _duel(seed, _store(seed, plan)))))
-    return _questions(seed, _columns(seed, _second(seed, plan)))
+    plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
+    return _inference_requests(seed, _columns(seed, _second(seed, plan)))
 
 
-def _questions(seed: int, plan: Scenario) -> Scenario:
+def _inference_requests(seed: int, plan: Scenario) -> Scenario:
     """In every sixth seed with enough memory, the PNodes also answer questions, and up to three times one is killed that does."""
     draw = random.Random(f"questions {seed}")
     if plan.community or plan.memory_share or draw.random() >= 1 / 6:
@@ -456,16 +456,16 @@ def _store(seed: int, plan: Scenario) -> Scenario:
     draw = random.Random(f"store {seed}")
     ghosts, lags, closes = (draw.random() < 1 / 3 for _ in range(3))
     habits = replace(
-        plan.store_habits,
+        plan.store_quirks,
         ghost_share=draw.choice((0.05, 0.3)) if ghosts else 0.0,
         ghost_us=draw.choice((1_000_000, 8_000_000)),
         list_lag_us=draw.choice((500_000, 4_000_000)) if lags else 0,
     )
     closed = [replace(_fault(draw, plan.recipe.steps), kind="read_only") for _ in range(draw.choice((1, 1, 2)))]
-    return replace(plan, store_habits=habits, faults=(*plan.faults, *closed) if closes else plan.faults)
+    return replace(plan, store_quirks=habits, faults=(*plan.faults, *closed) if closes else plan.faults)
 
 
-def _duel(seed: int, plan: Scenario) -> Scenario:
+def _split_brain(seed: int, plan: Scenario) -> Scenario:
     """Two orchestrators that believe each other to be dead: the owner is paused or loses the store while its PNodes still reach it,
     and the same happens to its successor when the first one is back."""
     draw = random.Random(f"duel {seed}")
@@ -503,7 +503,7 @@ def _clocks(seed: int, plan: Scenario) -> Scenario:
     )
 
 
-def _succession(draw: random.Random) -> tuple[Fault, ...]:
+def _failover(draw: random.Random) -> tuple[ScenarioFault, ...]:
     """An owner dies, and there are further faults during the takeover."""
     first = replace(
         _fault(draw, 3), kind="orchestrator", trigger="step", duration_us=draw.randint(6_000_000, 15_000_000)
@@ -519,7 +519,7 @@ def _succession(draw: random.Random) -> tuple[Fault, ...]:
     return first, second
 
 
-def _fault(draw: random.Random, steps: int) -> Fault:
+def _fault(draw: random.Random, steps: int) -> ScenarioFault:
     kind = draw.choices(list(KINDS), list(KINDS.values()))[0]
     trigger = draw.choice(("step", "step", "entry", "entry", "rollback", "time"))
     when = {
@@ -531,7 +531,7 @@ def _fault(draw: random.Random, steps: int) -> Fault:
     duration = draw.choice(
         (draw.randint(1_000, 300_000), draw.randint(300_000, 3_000_000), draw.randint(6_000_000, 15_000_000))
     )
-    return Fault(
+    return ScenarioFault(
         kind=kind,
         trigger=trigger,
         when=when[trigger],

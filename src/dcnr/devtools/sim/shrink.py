@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dcnr.devtools.sim.patching import Patch
-from dcnr.devtools.sim.run import Outcome, run_seed
-from dcnr.devtools.sim.scenario import Fault, scenario
+from dcnr.devtools.sim.run import SeedResult, run_seed
+from dcnr.devtools.sim.scenario import ScenarioFault, scenario
 
 RUNS = 100
 """Largest number of parts that are tried, at about a tenth of a second each."""
@@ -17,29 +17,29 @@ RUNS = 100
 class Shrunk:
     """The smallest part found. ``runs``: how many were tried."""
 
-    outcome: Outcome
-    faults: tuple[Fault, ...]
+    outcome: SeedResult
+    faults: tuple[ScenarioFault, ...]
     runs: int
 
 
-def shrink(failed: Outcome, patches: Sequence[Patch] = ()) -> Shrunk:
+def shrink(failed: SeedResult, patches: Sequence[Patch] = ()) -> Shrunk:
     """Remove one element at a time, as in delta debugging (Zeller, 1999), until none can be removed. A part only counts if it
     violates the same invariant, because otherwise it may show another bug."""
     assert failed.violation
     whole = scenario(failed.seed)
     runs = 0
-    found = failed
-    tried = {str(found.only)}
+    smallest = failed
+    tried = {str(smallest.only)}
     progress = True
     while progress:
         progress = False
-        for part in found.only.smaller(whole):
+        for part in smallest.only.smaller(whole):
             if str(part) in tried or runs == RUNS:
                 continue
             tried.add(str(part))
             runs += 1
             outcome = run_seed(failed.seed, patches, only=part)
             if outcome.invariant == failed.invariant:
-                found, progress = outcome, True
+                smallest, progress = outcome, True
                 break
-    return Shrunk(outcome=found, faults=found.only.of(whole).faults, runs=runs)
+    return Shrunk(outcome=smallest, faults=smallest.only.of(whole).faults, runs=runs)

@@ -53,14 +53,14 @@ from dcnr.session.log import object_key
 from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
-Answer = Callable[[Any], None]
-Question = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
+Callback = Callable[[Any], None]
+StoreCall = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
 """Of a dataset: shape without the row axis, and dtype, by name."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Habits:
+class StoreQuirks:
     """Unusual behaviour that a store is allowed to have."""
 
     failure_share: float = 0.0
@@ -75,10 +75,10 @@ class Habits:
 class Store:
     """The durable objects and the running calls."""
 
-    def __init__(self, world: Timeline, delay_us: tuple[int, int], habits: Habits, seed: int = 0) -> None:
+    def __init__(self, world: Timeline, delay_us: tuple[int, int], quirks: StoreQuirks, seed: int = 0) -> None:
         self._world = world
         self.delay_us = delay_us
-        self._habits = habits
+        self._quirks = quirks
         # A separate generator, so that a store without this behaviour does not change the world's random numbers.
         self._chance = random.Random(f"store habits {seed}")
         self.away = self.read_only = False
@@ -86,8 +86,8 @@ class Store:
         """Processes that cannot reach the store."""
         self.ghosts = self.list_lags = 0
         """Numbers of late writes and of outdated lists."""
-        self._born_us: dict[str, int] = {}
-        self._gone_us: dict[str, int] = {}
+        self._created_us: dict[str, int] = {}
+        self._deleted_us: dict[str, int] = {}
         self.objects: dict[str, bytes] = {}
         self.damaged: set[str] = set()
         """Keys that a fault has damaged, which checkers ignore."""
@@ -108,15 +108,15 @@ class Store:
         """Whether a call made now fails."""
         if self.away or caller.name in self.cut_from:
             return True
-        return self._habits.failure_share > 0 and self._world.random.random() < self._habits.failure_share
+        return self._quirks.failure_share > 0 and self._world.random.random() < self._quirks.failure_share
 
     def _ghost_us(self) -> int:
         """Delay of a write whose caller gets an error at once; 0 = a normal write."""
-        if self._habits.ghost_share == 0 or self._chance.random() >= self._habits.ghost_share:
+        if self._quirks.ghost_share == 0 or self._chance.random() >= self._quirks.ghost_share:
             return 0
-        return self._chance.randint(1, self._habits.ghost_us)
+        return self._chance.randint(1, self._quirks.ghost_us)
 
-    def create(self, owner: Process, key: str, data: bytes, answer: Answer) -> None:
+    def create(self, owner: Process, key: str, data: bytes, answer: Callback) -> None:
         """``answer`` gets ``None`` (created), the bytes that are there, or a reason as ``str`` (outcome unknown)."""
         if self.read_only:
             self._world.after(self._delay(), lambda: answer("the store takes no writes"))
@@ -135,14 +135,14 @@ class Store:
             put()
 
         def put() -> None:
-            there = self.objects.get(key)
-            if there is None:
+            existing = self.objects.get(key)
+            if existing is None:
                 self._write(key, data)
                 self.damaged.discard(key)
                 self.on_created(key, data)
                 outcome[0] = None
             else:
-                outcome[0] = there
+                outcome[0] = existing
 
         delay = self._delay()
         if ghost_us and lands:
@@ -162,42 +162,44 @@ class Store:
 
     def _write(self, key: str, data: bytes) -> None:
         if key not in self.objects:
-            self._born_us[key] = self._world.now_us
+            self._created_us[key] = self._world.now_us
         self.objects[key] = data
 
     def _remove(self, key: str) -> None:
         del self.objects[key]
-        self._gone_us[key] = self._world.now_us
+        self._deleted_us[key] = self._world.now_us
 
     def listed(self, prefix: str) -> tuple[str, ...]:
         """Names with a prefix, ascending, as in a current list."""
         names = {k for k in self.objects if k.startswith(prefix)}
-        lag_us = self._habits.list_lag_us
+        lag_us = self._quirks.list_lag_us
         if lag_us:
             since = self._world.now_us - lag_us
-            late = [k for k in sorted(names) if self._born_us.get(k, -lag_us) > since and self._chance.random() < 0.5]
+            late = [
+                k for k in sorted(names) if self._created_us.get(k, -lag_us) > since and self._chance.random() < 0.5
+            ]
             still = [
                 k
-                for k, gone_us in self._gone_us.items()
+                for k, gone_us in self._deleted_us.items()
                 if k.startswith(prefix) and k not in names and gone_us > since and self._chance.random() < 0.5
             ]
             self.list_lags += bool(late or still)
             names = names.difference(late).union(still)
         return tuple(sorted(names))
 
-    def get(self, caller: Process, key: str, answer: Answer) -> None:
+    def get(self, caller: Process, key: str, answer: Callback) -> None:
         """``answer`` gets bytes, ``None`` (nothing there) or a reason as ``str``."""
         fails = self.fails(caller)
-        found: list[Any] = [None]
+        result: list[Any] = [None]
         delay = self._delay()
 
         def read() -> None:
             # Like the real one, it looks for objects of sessions among the weights of releases.
-            there = self.objects.get(key, self.objects.get(shared_key(key)))
-            found[0] = "the store did not answer" if fails else there
+            existing = self.objects.get(key, self.objects.get(shared_key(key)))
+            result[0] = "the store did not answer" if fails else existing
 
         self._world.after(delay, read)
-        self._world.after(delay + self._delay(), lambda: answer(found[0]))
+        self._world.after(delay + self._delay(), lambda: answer(result[0]))
 
     def delete(self, owner: Process, keys: tuple[str, ...]) -> None:
         life = owner.life
@@ -238,7 +240,7 @@ class Store:
         else:
             self.objects[key] = self.objects[key][:-1] + bytes([self.objects[key][-1] ^ 1])
 
-    def mend(self, key: str, damaged: bytes) -> None:
+    def remove_damaged(self, key: str, damaged: bytes) -> None:
         """Remove an object that a fault has damaged, if it still exists."""
         if self.objects.get(key) == damaged:
             self._remove(key)
@@ -252,7 +254,7 @@ class StoreEffects:
         self._store = store
         self._flows = Flows()
 
-    def perform(self, process: Process, effect: Question) -> None:
+    def perform(self, process: Process, effect: StoreCall) -> None:
         life = process.life
 
         def deliver(event: Event) -> None:
@@ -261,19 +263,19 @@ class StoreEffects:
 
         self._flows.start(self._answer(process, effect), deliver)
 
-    async def _answer(self, process: Process, effect: Question) -> Event:
+    async def _answer(self, process: Process, effect: StoreCall) -> Event:
         try:
             return await self._outcome(process, effect)
         except StoreUnavailable as error:
             return StoreFailed(id=effect.id, reason=str(error))
 
-    async def _outcome(self, process: Process, effect: Question) -> Event:
+    async def _outcome(self, process: Process, effect: StoreCall) -> Event:
         id = effect.id
         damaged: dict[str, str] = {}
         match effect:
             case StoreCreate(key=key, data=data):
-                there = await self._created(process, key, data)
-                return StoreCreated(id=id) if there is None else StoreTaken(id=id, data=there)
+                existing = await self._created(process, key, data)
+                return StoreCreated(id=id) if existing is None else StoreTaken(id=id, data=existing)
             case StoreGet(key=key):
                 return StoreGot(id=id, data=await self._read(process, key))
             case StoreList(prefix=prefix):
@@ -281,23 +283,23 @@ class StoreEffects:
                 return StoreListed(id=id, keys=self._store.listed(prefix))
             case StoreCheck(keys=keys):
                 for key in keys:
-                    found = await self._read(process, key)
-                    if found is None:
+                    result = await self._read(process, key)
+                    if result is None:
                         damaged[key] = "missing"
-                    elif hashlib.sha256(found).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
+                    elif hashlib.sha256(result).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
                         damaged[key] = "the hash of its bytes is wrong"
             case StoreCopy(pairs=pairs):
                 for source, target in pairs:
-                    found = await self._read(process, source)
-                    if found is None:
+                    result = await self._read(process, source)
+                    if result is None:
                         damaged[source] = "missing"
                     else:
-                        await self._created(process, target, found)
+                        await self._created(process, target, result)
             case StoreWeights(source=source):
-                found = await self._read(process, source)
-                if found is None:
+                result = await self._read(process, source)
+                if result is None:
                     return StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
-                weights = json_bytes(json.loads(found) | {"version": 0})
+                weights = json_bytes(json.loads(result) | {"version": 0})
                 sha256 = Sha256(hashlib.sha256(weights).hexdigest())
                 await self._created(process, weights_key(sha256), weights)
                 return StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
@@ -310,24 +312,24 @@ class StoreEffects:
         return _outcome(await Asked(lambda then: self._store.get(process, key, then)))
 
 
-def _outcome(found: bytes | str | None) -> bytes | None:
+def _outcome(result: bytes | str | None) -> bytes | None:
     """Raises :class:`StoreUnavailable` for a reason."""
-    if isinstance(found, str):
-        raise StoreUnavailable(found)
-    return found
+    if isinstance(result, str):
+        raise StoreUnavailable(result)
+    return result
 
 
 _TRY_AGAIN_US = 300_000
 
 
 @dataclass(frozen=True, slots=True)
-class Passing:
+class TransientFailure:
     """A temporary failure: the adapter tries again until its time is over."""
 
     reason: str
 
 
-_BROKEN = Passing("the connection broke")
+_BROKEN = TransientFailure("the connection broke")
 
 
 class DataService:
@@ -358,7 +360,7 @@ class DataService:
         serve: Callable[[Process], Flow[Any]],
         end: Callable[[Any], Event],
         once: bool = False,
-        wanted: Callable[[], bool] = lambda: True,
+        active: Callable[[], bool] = lambda: True,
     ) -> None:
         """``serve`` runs at the process that is asked; ``end`` makes the event at the one that asks. ``once``: there is
         no second try. ``wanted``: whether the call has not been stopped."""
@@ -367,31 +369,31 @@ class DataService:
         give_up_us = world.now_us + int(world.limits.transfer_timeout_s * 1e6)
 
         async def work() -> None:
-            while process.life == life and wanted():
+            while process.life == life and active():
                 outcome = await self._attempt(process, target, serve)
-                if not isinstance(outcome, Passing):
+                if not isinstance(outcome, TransientFailure):
                     assert target is not None
                     await self._pause(self._network.latency(process.name, target.name))
-                    tell(outcome)
+                    report(outcome)
                     return
                 if once or world.now_us + _TRY_AGAIN_US > give_up_us:
-                    tell(outcome.reason)
+                    report(outcome.reason)
                     return
                 await self._pause(_TRY_AGAIN_US)
 
-        def tell(outcome: Any) -> None:
+        def report(outcome: Any) -> None:
             if process.life == life:
-                world.on(process, lambda: world.deliver(process, end(outcome)) if wanted() else None, life)
+                world.on(process, lambda: world.deliver(process, end(outcome)) if active() else None, life)
 
         self._flows.start(work())
 
     async def _attempt(self, process: Process, target: Process | None, serve: Callable[[Process], Flow[Any]]) -> Any:
         world = self._world
         if target is None or target.machine is None or not self._network.reachable(process.name, target.name):
-            return Passing("the data service cannot be reached")
+            return TransientFailure("the data service cannot be reached")
         life = target.life
 
-        def ask(then: Answer) -> None:
+        def ask(then: Callback) -> None:
             def arrive() -> None:
                 if target.life != life:
                     then(None)
@@ -404,7 +406,7 @@ class DataService:
 
         outcome = await Asked(ask)
         if target.life != life or not self._network.reachable(process.name, target.name):
-            return Passing("the data service went away")
+            return TransientFailure("the data service went away")
         return outcome
 
     async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
@@ -457,10 +459,10 @@ class DataService:
         session, sha256, token = effect.session, effect.sha256, effect.token
 
         async def serve(service: Process) -> Any:
-            found = await read(service)
-            if isinstance(found, bytes) and not await self._carry(service, process, effect, found):
+            result = await read(service)
+            if isinstance(result, bytes) and not await self._carry(service, process, effect, result):
                 return _BROKEN
-            return found
+            return result
 
         async def read(service: Process) -> Any:
             if effect.address:
@@ -475,7 +477,7 @@ class DataService:
                 return refusal
             data: Any = await Asked(lambda then: self._store.get(service, object_key(session, sha256), then))
             if isinstance(data, str):
-                return Passing(data)
+                return TransientFailure(data)
             if data is None:
                 return "no such object"
             return data if hashlib.sha256(data).hexdigest() == sha256 else "the hash of the object is wrong"
@@ -512,25 +514,25 @@ class DataService:
             if not await self._carry(process, service, effect, data):
                 return _BROKEN
             key, kept = object_key(session, sha256), data
-            there: Any = await Asked(lambda then: self._store.create(service, key, kept, then))
-            if isinstance(there, str):
-                return Passing(there)
-            if there is not None and hashlib.sha256(there).hexdigest() != sha256:
+            existing: Any = await Asked(lambda then: self._store.create(service, key, kept, then))
+            if isinstance(existing, str):
+                return TransientFailure(existing)
+            if existing is not None and hashlib.sha256(existing).hexdigest() != sha256:
                 # Replace a damaged object, which nothing can be using.
-                self._store.mend(key, there)
-                return Passing("the object was damaged")
+                self._store.remove_damaged(key, existing)
+                return TransientFailure("the object was damaged")
             return True
 
         def end(outcome: Any) -> Event:
             self._uploads.remove(upload)
             return TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else Uploaded(id=id)
 
-        def wanted() -> bool:
+        def active() -> bool:
             return upload in self._uploads
 
         upload = process.name, process.life, id
         self._uploads.add(upload)
-        self._call(process, effect.peer, serve, end, once=bool(effect.address), wanted=wanted)
+        self._call(process, effect.peer, serve, end, once=bool(effect.address), active=active)
 
     def stop_upload(self, process: Process, id: int) -> None:
         upload = process.name, process.life, id
@@ -548,7 +550,7 @@ class DataService:
             if not own and effect.token not in service.admitted.get(effect.session, ()):
                 return "the token gives no access"
             steps = service.retained.get(effect.session, {}).values()
-            kept = {sha256: value for found in steps for sha256, value in found.items()}
+            kept = {sha256: value for of_step in steps for sha256, value in of_step.items()}
             missing = [tensor.digest for tensor in effect.tensors if tensor.digest not in kept]
             if missing:
                 return f"{missing[0]} is not stored here"
@@ -572,7 +574,7 @@ class DataService:
                 return refusal
             away = self._store.fails(service)
             await self._pause(1_000)
-            return Passing("the store did not answer") if away else True
+            return TransientFailure("the store did not answer") if away else True
 
         def end(outcome: Any) -> Event:
             if isinstance(outcome, str):

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.store import Answer, Store
+from dcnr.devtools.sim.store import Callback, Store
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreUnavailable
 from dcnr.ids import Sha256
 
@@ -16,7 +16,7 @@ _ATTEMPTS = 3
 """Like the adapter for S3, this one repeats a failed call."""
 
 
-class Port:
+class AsyncStore:
     """Implements :class:`dcnr.runtime.ports.Store` for one process."""
 
     def __init__(self, url: str, store: Store, process: Process) -> None:
@@ -24,13 +24,13 @@ class Port:
         self._store = store
         self._process = process
 
-    async def _call(self, ask: Callable[[Answer], None]) -> Any:
+    async def _call(self, ask: Callable[[Callback], None]) -> Any:
         for _ in range(_ATTEMPTS):
             future = asyncio.get_running_loop().create_future()
-            ask(lambda found, future=future: None if future.done() else future.set_result(found))  # type: ignore[misc]
-            if not isinstance(found := await future, str):
-                return found
-        raise StoreUnavailable(f"{self.url}: {found}")
+            ask(lambda result, future=future: None if future.done() else future.set_result(result))  # type: ignore[misc]
+            if not isinstance(result := await future, str):
+                return result
+        raise StoreUnavailable(f"{self.url}: {result}")
 
     async def create(self, key: str, data: bytes) -> None:
         if await self._call(lambda then: self._store.create(self._process, key, data, then)) is not None:
@@ -43,12 +43,12 @@ class Port:
             raise CorruptObject(key)
         await self.create(key, data)
 
-    async def _there(self, key: str) -> bytes | None:
+    async def _read(self, key: str) -> bytes | None:
         await self._call(lambda then: self._store.get(self._process, key, then))
         return self._store.objects.get(key)
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
-        if (data := await self._there(key)) is None:
+        if (data := await self._read(key)) is None:
             raise NotFound(key)
         return data[start : None if length is None else start + length]
 
@@ -66,8 +66,8 @@ class Port:
 
     async def delete(self, key: str) -> None:
         self._store.delete(self._process, (key,))
-        await self._there(key)
+        await self._read(key)
 
     async def list(self, prefix: str) -> list[str]:
-        await self._there(prefix)
+        await self._read(prefix)
         return list(self._store.listed(prefix))

@@ -15,7 +15,7 @@ def tensor_bytes(shape: tuple[int, ...], dtype: str) -> int:
     return math.prod(shape) * _BYTES[dtype]
 
 
-class Table:
+class HandleTable:
     """Values by handle, each with a count, a size and its origin."""
 
     def __init__(self) -> None:

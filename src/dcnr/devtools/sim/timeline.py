@@ -16,11 +16,11 @@ from dcnr.devtools.sim.trace import brief
 from dcnr.ids import PeerId
 from dcnr.machine import Event, Request
 
-Entry = tuple[int, str, str, Any]
+TraceEntry = tuple[int, str, str, Any]
 """An entry of the trace: microseconds, process, text, and subject."""
 
 
-def written(entry: Entry) -> str:
+def trace_line(entry: TraceEntry) -> str:
     """An entry of the trace as a readable line."""
     time_us, name, text, thing = entry
     return f"{time_us / 1e6:12.6f} {name:14} {text}" + ("" if thing is None else f" {brief(thing)}")
@@ -40,7 +40,7 @@ class Timeline(ABC):
         self._requests = 0
         self._digest = hashlib.blake2b(digest_size=16)
         self._trace = trace
-        self.lines: deque[Entry] = deque(maxlen=None if trace else 40)
+        self.lines: deque[TraceEntry] = deque(maxlen=None if trace else 40)
 
     # --- time ----------------------------------------------------------------------------------------------
 
@@ -118,7 +118,7 @@ class Timeline(ABC):
         entry = (self.now_us, name, text, thing)
         self.lines.append(entry)
         if self._trace:
-            self._digest.update(written(entry).encode())
+            self._digest.update(trace_line(entry).encode())
         else:
             inner = type(getattr(thing, "message", None)).__name__
             self._digest.update(f"{self.now_us} {name} {text} {type(thing).__name__} {inner}".encode())

@@ -12,7 +12,7 @@ FRAMING_BYTES = 88
 """What every message costs beside its own bytes: gRPC 5, HTTP/2 9, TLS 22, TCP and IPv4 52."""
 
 
-def line_bytes(message: Any) -> int:
+def wire_bytes(message: Any) -> int:
     """Bytes on the line of a message that is sent as a frame of a link, whose field number is above 15."""
     return 1 + _delimited(encoded_bytes(message)) + FRAMING_BYTES
 

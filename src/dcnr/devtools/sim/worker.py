@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State
-from dcnr.devtools.sim.tensors import Table
+from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Handle, TensorRef
@@ -39,7 +39,7 @@ from dcnr.trust.bounds import TensorMeasure
 from dcnr.trust.tolerance import SKETCH
 
 
-class ComputeError(Exception):
+class KernelError(Exception):
     """A kernel failed; the state machine receives ``ComputeFailed``."""
 
 
@@ -66,7 +66,7 @@ class Executor:
 
     def __init__(
         self,
-        table: Table,
+        table: HandleTable,
         oracles: Sequence[Oracle],
         not_finite: tuple[VNodeId, int] | None = None,
         *,
@@ -106,7 +106,7 @@ class Executor:
                 return [t.handle for t in (*ours, *theirs)]
 
     def execute(self, task: Task) -> Any:
-        """Raises :class:`ComputeError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
+        """Raises :class:`KernelError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
         match task:
             case Load():
                 return self._load(task)
@@ -133,7 +133,7 @@ class Executor:
         oracle = self._oracle_by(task.recipe)
         info = oracle.network.vnodes[task.vnode]
         if not info.parameters:
-            raise ComputeError(f"{task.vnode} has no state to load")
+            raise KernelError(f"{task.vnode} has no state to load")
         if task.source is None:
             state = State(vnode=task.vnode, weights=oracle.kernels.initial(task.vnode), version=0, oracle=oracle)
         else:
@@ -142,7 +142,7 @@ class Executor:
                 state = State(vnode=task.vnode, weights=value["weights"], version=value["version"], oracle=oracle)
                 state.earlier = value.get("earlier", "")
             except (ValueError, KeyError, TypeError) as error:
-                raise ComputeError(f"state object of {task.vnode} cannot be read: {error}") from error
+                raise KernelError(f"state object of {task.vnode} cannot be read: {error}") from error
             self._check_weights(state, "Load")
         if task.recipe.delay:
             state.earlier = state.earlier or state.weights
@@ -151,7 +151,7 @@ class Executor:
 
     def _states(self, states: States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
         """``oracle``: whose session they must be of; ``None`` = of one, whichever it is."""
-        found: dict[VNodeId, State] = {}
+        by_vnode: dict[VNodeId, State] = {}
         for vnode, handle in states:
             state = self._table.get(handle)
             if not isinstance(state, State) or (state.vnode != vnode):
@@ -159,8 +159,8 @@ class Executor:
             oracle = oracle or state.oracle
             if state.oracle is not oracle:
                 raise Violation("VersionRule", f"handle {handle} is a state of {vnode} in another session")
-            found[vnode] = state
-        return found
+            by_vnode[vnode] = state
+        return by_vnode
 
     def _check_weights(self, state: State, where: str) -> None:
         assert state.oracle is not None
@@ -182,9 +182,9 @@ class Executor:
     @staticmethod
     def _check_one_checkpoint(oracle: Oracle, states: dict[VNodeId, State]) -> None:
         """Check that serving reads the states of one commit, not a mixture of versions."""
-        found = {state.version for vnode, state in states.items() if vnode in oracle.kernels.updated}
-        if len(found) > 1:
-            raise Violation("VersionRule", f"serving reads versions {sorted(found)} together")
+        versions = {state.version for vnode, state in states.items() if vnode in oracle.kernels.updated}
+        if len(versions) > 1:
+            raise Violation("VersionRule", f"serving reads versions {sorted(versions)} together")
 
     def _forward(self, task: Forward) -> ForwardDone:
         segment, oracle = task.segment, self._oracle_by(task.recipe)
@@ -198,7 +198,7 @@ class Executor:
         else:
             self._check_one_checkpoint(oracle, states)
         if len(task.inputs) != len(segment.in_edges) + len(segment.inputs) + len(segment.costs):
-            raise ComputeError(f"segment {segment.index} got {len(task.inputs)} inputs")
+            raise KernelError(f"segment {segment.index} got {len(task.inputs)} inputs")
         values = [self._table.get(t.handle) for t in task.inputs]
         edges: dict[int, Digest] = dict(zip(segment.in_edges, values, strict=False))
         rest = values[len(segment.in_edges) :]

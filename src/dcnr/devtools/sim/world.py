@@ -11,18 +11,18 @@ from typing import Any
 
 from dcnr import machine as e
 from dcnr.config import Limits
-from dcnr.devtools.sim.checkers import Watch
+from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.compute import Oracle, State
 from dcnr.devtools.sim.data_parallel import ModelExecutor
 from dcnr.devtools.sim.driver import Driver, Planner
-from dcnr.devtools.sim.liveness import Calm
+from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.replicas import Servings
-from dcnr.devtools.sim.store import Columns, DataService, Habits
+from dcnr.devtools.sim.replicas import ServingProcesses
+from dcnr.devtools.sim.store import Columns, DataService, StoreQuirks
 from dcnr.devtools.sim.trace import brief
 from dcnr.devtools.sim.violation import Violation
-from dcnr.devtools.sim.worker import ComputeError, Executor
+from dcnr.devtools.sim.worker import Executor, KernelError
 from dcnr.ids import SessionId, Sha256
 from dcnr.pnode.data_parallel import tasks
 
@@ -44,7 +44,7 @@ class World(Driver):
         columns: Columns,
         latency_us: tuple[int, int],
         store_delay_us: tuple[int, int],
-        store_habits: Habits,
+        store_quirks: StoreQuirks,
         compute_us: tuple[int, int],
         keep_us: tuple[int, int] = (500, 30_000),
         not_finite: tuple[Any, int] | None = None,
@@ -60,7 +60,7 @@ class World(Driver):
             planner=planner,
             latency_us=latency_us,
             store_delay_us=store_delay_us,
-            store_habits=store_habits,
+            store_quirks=store_quirks,
             trace=trace,
         )
         self.oracles = oracles
@@ -68,12 +68,12 @@ class World(Driver):
         self._keep_us = keep_us
         self._not_finite = not_finite
         self._disks_fail = disks_fail
-        self.calm = Calm(self, patience_us, move_us, community)
-        self.watch = Watch(self, self.store, self.calm, oracles)
-        self.data = DataService(self, self.store, self.network, columns, self.calm.shelved)
-        self.servings = Servings(self)
+        self.liveness = LivenessChecker(self, patience_us, move_us, community)
+        self.checker = WorldChecker(self, self.store, self.liveness, oracles)
+        self.data = DataService(self, self.store, self.network, columns, self.liveness.on_snapshot_held)
+        self.servings = ServingProcesses(self)
         self.store.on_created = self._created
-        self.store.on_deleted = self.watch.deleted
+        self.store.on_deleted = self.checker.deleted
         self.on_entry: Callable[[str, int, str], None] = lambda session, index, kind: None
         self.on_effect: Callable[[Process, e.Effect], None] = lambda process, effect: None
         self.handled = 0
@@ -94,8 +94,8 @@ class World(Driver):
             all_honest=not self.has_liars,
             misbehave=process.misbehave,
         )
-        process.model_tasks.clear()
-        process.modelling, process.closed_by = False, 0
+        process.queued_microbatches.clear()
+        process.computing_microbatch, process.closed_by = False, 0
         process.queue.clear()
         process.computing = False
         process.retained.clear()
@@ -105,7 +105,7 @@ class World(Driver):
         if process.machine is None:
             return
         self.line(process, f"ends: {reason}")
-        self.calm.trouble()
+        self.liveness.disturb()
         if slow:
             # After a power failure, some of the data without fsync is lost.
             for kept in (process.snapshots, process.guarded):
@@ -148,7 +148,7 @@ class World(Driver):
             raise self.blame(process, Violation("LiveAndCalm", f"a storm of events, the last is {brief(event)}"))
         self.line(process, "<-", event)
         try:
-            self.watch.event(process, event)
+            self.checker.event(process, event)
             try:
                 effects = process.machine.handle(e.Instant(self.local_s(process)), event)
             except Violation:
@@ -170,20 +170,20 @@ class World(Driver):
         """Add time and process, once."""
         if violation.args and str(violation.args[0]).startswith("t="):
             return violation
-        found = Violation(violation.invariant, violation.text)
-        found.args = (f"t={self.now_us / 1e6:.6f} {process.name}: {violation.invariant}: {violation.text}",)
-        return found
+        located = Violation(violation.invariant, violation.text)
+        located.args = (f"t={self.now_us / 1e6:.6f} {process.name}: {violation.invariant}: {violation.text}",)
+        return located
 
     def _created(self, key: str, data: bytes) -> None:
         if key.startswith("sessions/"):
-            self.watch.created(key, data)
-            self.watch.durable_entry(key, self.on_entry)
+            self.checker.created(key, data)
+            self.checker.notify_entry(key, self.on_entry)
 
     # --- effects -------------------------------------------------------------------------------------------
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
         self.line(process, "->", effect)
-        self.watch.effect(process, effect)
+        self.checker.effect(process, effect)
         self.on_effect(process, effect)
         match effect:
             case e.Compute(task=task, what=what, worker=1):
@@ -205,7 +205,7 @@ class World(Driver):
             case e.Settle(session=session, step=step):
                 retained = process.retained.pop(session, {})
                 if step is not None:
-                    process.retained[session] = {s: found for s, found in retained.items() if s > step}
+                    process.retained[session] = {s: tensors for s, tensors in retained.items() if s > step}
             case e.FetchRetained():
                 self.data.fetch_retained(process, effect)
             case e.Serve(model=model):
@@ -244,15 +244,15 @@ class World(Driver):
                     process.table.get(handle)
                 if process.fail_next > 0:
                     process.fail_next -= 1
-                    raise ComputeError("injected failure")
-                self.watch.computing(process, what)
+                    raise KernelError("injected failure")
+                self.checker.computing(process, what)
                 event = e.Computed(task=task, result=executor.execute(what))
-            except ComputeError as error:
+            except KernelError as error:
                 executor.failed(what)
                 event = e.ComputeFailed(task=task, reason=str(error))
             except Violation as violation:
                 raise self.blame(process, violation) from None
-            self.watch.held(process)
+            self.checker.held(process)
             self._compute(process)
             self.after(self.random.randint(0, 300), lambda: self.deliver(process, event), process)
 
@@ -261,19 +261,19 @@ class World(Driver):
     def _run_model(self, process: Process, task: int, what: Any) -> None:
         """Microbatches one at a time, and everything else beside them, in order."""
         if isinstance(what, tasks.Microbatch):
-            process.model_tasks.append((task, what))
+            process.queued_microbatches.append((task, what))
             self._model_microbatch(process)
         else:
             self.after(1, lambda: self._finish_model_task(process, task, what), process)
 
     def _model_microbatch(self, process: Process) -> None:
-        if process.modelling or not process.model_tasks:
+        if process.computing_microbatch or not process.queued_microbatches:
             return
-        process.modelling = True
-        task, what = process.model_tasks.popleft()
+        process.computing_microbatch = True
+        task, what = process.queued_microbatches.popleft()
 
         def finish() -> None:
-            process.modelling = False
+            process.computing_microbatch = False
             self._finish_model_task(process, task, what)
             self._model_microbatch(process)
 
@@ -286,14 +286,14 @@ class World(Driver):
             process.closed_by = task
         try:
             if task < process.closed_by:
-                raise ComputeError("no session is open here")
+                raise KernelError("no session is open here")
             if process.fail_next > 0 and isinstance(what, tasks.Microbatch):
                 process.fail_next -= 1
-                raise ComputeError("injected failure")
+                raise KernelError("injected failure")
             event = e.Computed(task=task, result=process.model.execute(what))
             if isinstance(what, tasks.UpdateModel):
-                self.watch.updated(process.model.session, what.step)
-        except ComputeError as error:
+                self.checker.updated(process.model.session, what.step)
+        except KernelError as error:
             event = e.ComputeFailed(task=task, reason=str(error))
         except Violation as violation:
             raise self.blame(process, violation) from None
@@ -318,16 +318,16 @@ class World(Driver):
                     process.home[key] = data
                 return
             if fails:
-                self.watch.causes += 1  # The ticket is refused then.
-                self.calm.trouble()
+                self.checker.causes += 1  # The ticket is refused then.
+                self.liveness.disturb()
             else:
                 process.home[key] = data
 
-            def tell() -> None:
+            def report() -> None:
                 failed = e.PersistFailed(key=key, reason="no space left on device")
                 self.deliver(process, failed if fails else e.Persisted(key=key))
 
-            self.after(self.random.randint(0, 2_000), tell, process)
+            self.after(self.random.randint(0, 2_000), report, process)
 
         self.at_us(self.now_us + self.random.randint(200, 20_000), land)
 
@@ -341,7 +341,7 @@ class World(Driver):
         def land() -> None:
             process.table.release(handle)
             if fails:
-                self.calm.trouble()
+                self.liveness.disturb()
                 self.deliver(process, e.TransferFailed(id=id, reason="no space left on device"))
             else:
                 process.snapshots[session, sha256] = data
