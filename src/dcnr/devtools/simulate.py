@@ -1,4 +1,4 @@
-"""``dcnr simulate``: the same decision code in virtual time, with faults from a seed."""
+"""``dcnr simulate``: runs the real state machines in virtual time, with faults drawn from a seed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dcnr.errors import UsageError
 
 
 def seed_range(text: str) -> range:
-    """``A..B`` (both included) or one number. Raises :class:`UsageError`."""
+    """Parse ``A..B`` (inclusive) or a single seed. Raises :class:`UsageError`."""
     first, dots, last = text.partition("..")
     try:
         seeds = range(int(first), int(last if dots else first) + 1)

@@ -1,4 +1,4 @@
-"""The processes of a community that audits every interval of every PNode, for ``dcnr bench trust``."""
+"""Entry point for ``dcnr bench trust``: the command line, patched to audit every interval of every PNode."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The baseline of ``dcnr bench train``: the same network as a plain module in one process, eager, fused AdamW.
+"""The baseline of ``dcnr bench train``: the same model as a plain module in one process, eager, fused AdamW.
 
-Reads JSON requests from standard input, answers each with a line of tokens per second, one for each measured step.
+Reads JSON requests from standard input, and answers each with a line of tokens per second, one value for each measured step.
 """
 
 from __future__ import annotations

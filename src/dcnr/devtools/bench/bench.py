@@ -45,7 +45,7 @@ BENCHMARKS = {
     ),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
-"""Benchmarks with their modules, which have a function ``measure``, and what they measure."""
+"""Each benchmark's module, which has a function ``measure``, and its description for the help text."""
 
 
 @command

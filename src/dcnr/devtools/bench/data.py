@@ -1,8 +1,6 @@
-"""``dcnr bench data``: the preparation of data. Here: a csv of a million rows, against pyarrow's own reader. The rest is in
-:mod:`dcnr.devtools.bench.data_text`.
+"""``dcnr bench data``: reading a csv of a million rows, against pyarrow's own reader. :mod:`dcnr.devtools.bench.data_text` measures text.
 
-As the main module it is the measured process: it reads the file once and prints the seconds and the peak of its memory above
-that of the loaded libraries.
+Run as a script, it is the measured process: it reads the file once and prints the seconds and the peak memory above the loaded libraries.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from dcnr.devtools.bench.measuring import peak_bytes
 
 ROWS = 1_000_000
 READERS = ("dcnr", "pyarrow", "python")
-"""``python`` is what ``dcnr`` does where pyarrow is not installed."""
+"""The csv readers that are compared. ``python`` is DCNR's fallback where pyarrow is not installed."""
 
 
 def measure(rounds: int) -> Iterator[dict[str, Any]]:
@@ -35,7 +33,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
 
 
 def tables(rounds: int, rows: int = ROWS) -> Iterator[dict[str, Any]]:
-    """A csv with four columns of real numbers and one of whole numbers, which becomes arrays."""
+    """Measure time and memory for reading a csv with four float columns and one integer column into arrays."""
     samples: dict[str, list[dict[str, float]]] = {reader: [] for reader in READERS}
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder:
         path = Path(folder) / "table.csv"

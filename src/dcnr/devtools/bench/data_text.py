@@ -1,8 +1,8 @@
-"""``dcnr bench data``, text: how fast text becomes a dataset, with how much memory, and how fast its rows are read.
+"""``dcnr bench data``, text: speed and memory of tokenizing text into a dataset, and how fast its sequences are read.
 
-The text is that of Python's standard library, repeated to the size that is measured. As the main module it is the measured
-process: it prepares a file like ``dcnr data add``, or encodes the same text with the ``tokenizers`` library alone, and
-prints the seconds that encoding took and the peak of its memory. Both use all cores and the same tokenizer.
+The text is Python's standard library, repeated to the measured size. Run as a script, it is the measured process: it prepares a file like
+``dcnr data add``, or encodes it with the ``tokenizers`` library alone, and prints the seconds and its peak memory. Both use all cores and
+the same tokenizer.
 """
 
 from __future__ import annotations
@@ -27,10 +27,9 @@ from dcnr.devtools.bench.measuring import peak_bytes
 
 SIZES_MB = (10, 100, 1000)
 ROUNDS_OF_MB = 100
-"""Larger texts are prepared once, because that takes minutes."""
+"""Largest text, in MB, that is prepared in every round. Larger ones are prepared once, because that takes minutes."""
 BASELINE_MB = 30
-"""The library alone encodes at most this much of a text. Its speed does not change after that, because the text repeats
-itself every 10 MB."""
+"""Most text that the baseline encodes. Its speed does not change after that, because the text repeats every 10 MB."""
 VOCAB = 4096
 SPEED_GOAL = 0.8
 """Goal: share of what the ``tokenizers`` library alone encodes on the same cores."""
@@ -108,7 +107,7 @@ def figures(size: int, samples: dict[str, list[dict[str, float]]]) -> Iterator[d
 
 
 def served(rounds: int) -> Iterator[dict[str, Any]]:
-    """Yield the rate at which a data service reads rows in random order from a store in a folder."""
+    """Yield the rate at which a data service reads sequences in random order from a store in a folder."""
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
         speeds = asyncio.run(_served(Path(name), rounds))
     yield {
@@ -162,7 +161,7 @@ async def _in_one(data: bytes) -> AsyncIterator[bytes]:
 
 
 def prepare(file: str, tokenizer: str) -> tuple[int, float]:
-    """Bytes of text, and the seconds of the complete preparation."""
+    """Prepare a dataset as DCNR does. Returns the bytes of text and the seconds of the whole preparation."""
     from dcnr.data.text import prepare_text
     from dcnr.session.dataset import Manifest
 
@@ -172,7 +171,7 @@ def prepare(file: str, tokenizer: str) -> tuple[int, float]:
 
 
 def encode(file: str, tokenizer: str) -> tuple[int, float]:
-    """Bytes of text, and the seconds in which the library encodes it. Reading the file does not count."""
+    """Encode the text with ``tokenizers`` alone. Returns its bytes and the seconds of encoding, without reading the file."""
     import tokenizers
 
     library = tokenizers.Tokenizer.from_file(tokenizer)

@@ -53,7 +53,7 @@ GOAL = 0.95
 
 
 def measure(rounds: int) -> Iterator[dict[str, Any]]:
-    """The benchmark's one line. Raises :class:`Unavailable` where ``transformers`` is not installed."""
+    """Yield DCNR's training speed relative to ``transformers``. Raises :class:`Unavailable` if that is not installed."""
     if importlib.util.find_spec("transformers") is None:
         raise Unavailable(
             "this benchmark compares with transformers, which is not installed here: pip install transformers"
@@ -103,7 +103,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
 
 
 def main() -> None:
-    """Reads JSON requests from standard input, and answers each with a line of tokens per second, one for each measured step."""
+    """Train with ``transformers``: answer each JSON request on standard input with the tokens per second of each measured step."""
     # The same allocator settings as a PNode's: they speed the baseline up, too.
     prepare(int(os.environ["OMP_NUM_THREADS"]))
     import torch

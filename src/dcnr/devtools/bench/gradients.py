@@ -1,9 +1,8 @@
-"""``dcnr bench gradients``: the validation loss of a small GPT whose gradients and updates are whole numbers, compared with that of the same
-seed in float32, also with a delay.
+"""``dcnr bench gradients``: validation loss of a small GPT with quantized gradients and updates, also delayed, against float32.
 
-It reads the source text of Python's library, word by word, with as many words as a real vocabulary has. After half of the steps, the gradient
-of one microbatch is a thousand times too large, so there is one figure before this accident, and one for the end. Each round is a
-seed. As the main module it is the process that trains, with one thread.
+It reads Python's library word by word, with as many words as a real vocabulary has. After half of the steps, one microbatch's gradient is a
+thousand times too large; there is one figure before this spike (the "accident") and one for the end. Each round is a seed. Run as a script,
+it is the process that trains, with one thread.
 """
 
 from __future__ import annotations
@@ -26,19 +25,19 @@ from dcnr.runtime.forks import FORK_SERVERS
 VOCABULARY, CONTEXT = 16_000, 16
 MODEL: dict[str, Any] = {"layers": 1, "dim": 32, "heads": 2, "context": CONTEXT}
 MICROBATCHES = 64
-"""Of one row each."""
+"""Microbatches per step, of one sequence each."""
 STEPS = 100
 RATES = {"adamw": 3e-3, "muon": 1e-2}
 """Learning rates of the optimizers."""
 KINDS = {"float32": (0, 0), "8_bits": (8, 0), "delay": (8, 1)}
-"""Bits of the gradients, and the delay."""
+"""The compared configurations, each as (gradient bits, delay)."""
 VALIDATION_ROWS = 384
 ACCIDENT = 1000.0
 GOAL = 1.005
 
 
 def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
-    """Four lines for each optimizer."""
+    """Yield four loss ratios for each optimizer: with and without delay, before the gradient spike and at the end."""
     sizes = steps, MICROBATCHES, VOCABULARY
     for optimizer in RATES:
         losses: dict[str, list[list[float]]] = {kind: [] for kind in KINDS}
@@ -61,7 +60,7 @@ def measure(rounds: int, steps: int = STEPS) -> Iterator[dict[str, Any]]:
 
 
 def source_words(vocabulary: int) -> list[int]:
-    """The top folder of Python's library, as the numbers of its words. All rare words have the same number."""
+    """Tokenize the top folder of Python's library into word ids. All rare words share one id."""
     words: list[str] = []
     for path in sorted(Path(sysconfig.get_paths()["stdlib"]).glob("*.py")):
         words += re.findall(r"\w+|[^\w\s]|\n", path.read_text(encoding="utf-8", errors="replace"))
@@ -72,7 +71,7 @@ def source_words(vocabulary: int) -> list[int]:
 def train(
     optimizer: str, bits: int, seed: int, steps: int, microbatches: int, vocabulary: int, delay: int = 0
 ) -> list[float]:
-    """Validation losses after half of the steps, and after all."""
+    """Train the model, and return its validation loss after half of the steps and at the end."""
     from dcnr.compute.environment import prepare
 
     prepare(1)
@@ -85,7 +84,7 @@ def train(
     from dcnr.session.recipe import OPTIMIZERS, Cosine, Recipe
 
     class Accident(Trainer):
-        """The first microbatch after half of the steps has too large gradients."""
+        """A trainer with a gradient spike in the first microbatch after half of the steps."""
 
         def _backward(self, passed: Any, *, step: int, microbatch: int) -> None:
             if (step, microbatch) == (self.recipe.steps // 2 + 1, 0):

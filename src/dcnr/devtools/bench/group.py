@@ -29,18 +29,18 @@ from dcnr.session.events import StepDone
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
 ROWS, MICROBATCHES, STEPS = 4, 8, 3
-"""The first step is not measured."""
+"""Sequences per microbatch, microbatches per step, and steps of a speed run. The first step is not measured."""
 LARGE: dict[str, Any] = {"layers": 6, "dim": 768, "heads": 12, "vocab": 1024, "context": 32}
-"""For memory: 43 million parameters, with two steps of two rows."""
+"""Model of the memory measurement: 43 million parameters, trained for two steps of two sequences."""
 _MEMORY = "--memory", "4G"
 _START_S = 180.0
 
 
 class _Group(LocalNetwork):
-    """Its only PNode is a group of two."""
+    """A local network whose only PNode is a group of two machines."""
 
     def form(self, client: Client) -> None:
-        """Raises :class:`Unavailable`."""
+        """Start the leader and the group machine, and wait until the group has registered. Raises :class:`Unavailable` if one ends."""
         local = "--bootstrap", self.address, "--listen", "127.0.0.1:0", "--store", self._store
         self.pnodes.append(self._spawn("pnode-0", ["pnode", *local, *_MEMORY, "--lead", "127.0.0.1:0"]))
         code = self.pnodes[0].lines.get(timeout=_START_S).decode().rpartition(" ")[2].strip()
@@ -79,7 +79,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
 def _train(
     client: Client, model: dict[str, Any], rows: int, microbatches: int, steps: int, peaks: dict[str, int]
 ) -> list[float]:
-    """Tokens per second of the steps behind the first one. ``peaks``: bytes, by the end of the home."""
+    """Return the tokens per second of each step after the first. Updates ``peaks``: resident bytes, by the suffix of a process's home."""
     tokens = np.random.default_rng(0).integers(0, model["vocab"], size=(256, model["context"] + 1))
     run = client.train(
         templates.gpt(**model),

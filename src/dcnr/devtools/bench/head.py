@@ -1,7 +1,7 @@
-"""``dcnr bench head``: the memory of a tied head with its cross entropy, as written and as rewritten for training.
+"""``dcnr bench head``: peak memory of a tied head with its cross entropy, as written and as rewritten for training.
 
-As the main module it is the measured process: it trains one step of embedding, head and cost of the larger published
-network, with one thread, and prints how far its memory rose above where it stood with weights and optimizer in place.
+Run as a script, it is the measured process: it trains one step of the embedding, head and loss of the larger published model, with one
+thread, and prints how far its memory rose above that of weights and optimizer state.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ FORMS = ("written", "run")
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """The benchmark's one line."""
+    """Return one figure: the peak memory of the rewritten head relative to the written one."""
     samples: dict[str, list[int]] = {form: [] for form in FORMS}
     with FORK_SERVERS.hold():
         for _ in range(rounds):
@@ -44,7 +44,7 @@ def measure(rounds: int) -> list[dict[str, Any]]:
 
 
 def train_one_step(form: str, rows: int, dim: int) -> int:
-    """Peak of additional bytes in a step, gradients of the weights included."""
+    """Train one step and return its peak of additional bytes, weight gradients included."""
     from dcnr.compute.environment import prepare
 
     prepare(1)

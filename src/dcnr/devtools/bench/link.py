@@ -1,7 +1,6 @@
-"""``dcnr bench link``: which share of a slow line a tensor uses, and how long heartbeats wait meanwhile.
+"""``dcnr bench link``: how much of a slow connection's bandwidth a tensor uses, and how long heartbeats are delayed meanwhile.
 
-Two peers in this process are linked by a simulated line with a delay of :data:`DELAY_S` each way. ``--rate`` is in bits per
-second.
+Two peers in this process are linked through a throttling proxy with a delay of :data:`DELAY_S` each way. ``--rate`` is in bits per second.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ if TYPE_CHECKING:
 
 DELAY_S = 0.05
 TENSOR_S = 10.0
-"""Duration of a transfer at the full rate: long compared with the start, in which the line is measured."""
+"""Duration of a transfer at the full rate: long compared with the ramp-up, in which the bandwidth is estimated."""
 RATE_MOST = 1e9
-"""The simulated line is not faster than this."""
+"""Highest rate that the throttling proxy reaches, in bits per second."""
 UTILIZATION_GOAL, WAIT_GOAL_S = 0.9, 1.0
 _UNITS = {"k": 1e3, "M": 1e6, "G": 1e9}
 
 
 def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
-    """Two figures: the used share of the line, and the longest delay of a heartbeat."""
+    """Return two figures: the bandwidth utilization, and the longest delay of a heartbeat."""
     from dcnr.runtime.switch import Switch
 
     bits_per_s = parse_rate(rate)
@@ -70,7 +69,7 @@ def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
 
 
 def parse_rate(text: str) -> float:
-    """Bits a second: ``1M`` is 1 Mbit/s. :class:`UsageError` for anything else."""
+    """Parse a rate in bits per second, such as ``1M`` for 1 Mbit/s. Raises :class:`UsageError`."""
     number, factor = (text[:-1], _UNITS[text[-1]]) if text[-1:] in _UNITS else (text, 1.0)
     if not number.replace(".", "", 1).isdecimal() or not 1e4 <= float(number) * factor <= RATE_MOST:
         raise UsageError(f"--rate takes bits a second from 10k to 1G, as 1M for 1 Mbit/s, found {text!r}")
@@ -78,7 +77,7 @@ def parse_rate(text: str) -> float:
 
 
 class LinkEnd:
-    """A hub of links, and the events that it reports."""
+    """One end of the measured link: a link hub, with queues for the tensors and heartbeats that it receives."""
 
     def __init__(self, name: str, http_proxy: str = "", security: Security | None = None) -> None:
         from dcnr.runtime.tensors import CountedTable, NumpyBackend
@@ -141,7 +140,7 @@ async def _measure(rounds: int, bits_per_s: float, http_proxy: str) -> list[tupl
 
 
 async def _round(sender: LinkEnd, receiver: LinkEnd, value: Any, bits_per_s: float) -> tuple[float, float]:
-    """The used share of the line, and the longest wait in seconds."""
+    """Send one tensor. Returns the bandwidth utilization, and the longest delay of a heartbeat in seconds."""
     begun = perf_counter()
     handle = sender.table.put(value)
     sender.hub.send(receiver.peer, frame(TensorRef(handle=handle, shape=value.shape, dtype="uint8")))

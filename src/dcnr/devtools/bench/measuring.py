@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def peak_bytes() -> int:
-    """The peak of this process's memory."""
+    """Return the peak resident memory of this process, in bytes."""
     status = Path("/proc/self/status")
     if not status.exists():
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)

@@ -1,4 +1,4 @@
-"""``dcnr bench membership``: how fast a community notices that a peer is gone, how often it is wrong, and what that costs.
+"""``dcnr bench membership``: detection time, false positives and traffic of the gossip's failure detector.
 
 The communities are simulated, so the figures do not depend on this machine.
 """
@@ -16,12 +16,12 @@ ORCHESTRATORS = 5
 LOSS, SLOW, CHURN_PER_HOUR = 0.01, 0.05, 0.3
 JOINING_S, SETTLED_S = 40.0, 35.0
 NOTICED_S = 30.0
-"""Peers that are lost at the very end are not counted."""
+"""Extra time after the churn ends, in which the last losses can be detected. Those detected later are not counted."""
 MEDIAN_GOAL_S, BYTES_GOAL = 15.0, 4000.0
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """Four figures for each size."""
+    """Return five figures for each community size."""
     return [figure for size in SIZES_S for figure in _figures(size, rounds)]
 
 

@@ -32,14 +32,14 @@ from dcnr.session.events import StepDone
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 192, "heads": 6, "vocab": 1024, "context": 64}
 CHECKPOINT_EVERY = 20
-"""The default of a session."""
+"""Steps between checkpoints, as by default."""
 DROPPED = 10
 STEPS = 60
-"""Those that are measured. They include three checkpoints."""
+"""Number of measured steps. They include three checkpoints."""
 TURN = 2
-"""Steps. A process that is stopped for much longer counts as lost."""
+"""Steps that a network trains per turn. A process that is stopped for much longer counts as lost."""
 THREADS = (1, 2)
-"""Of the PNode. On two cores, the first leaves one to the orchestrator, and the second none."""
+"""Thread counts of the PNode. On two cores, the first leaves one core to the orchestrator, and the second none."""
 GOAL = 0.99
 
 
@@ -70,7 +70,7 @@ class _Side:
             child.process.send_signal(number)
 
     def train(self, last: int) -> float:
-        """Until the step ``last`` is done. Returns how long that took."""
+        """Resume the processes until step ``last`` is done. Returns the seconds that this took."""
         begun = perf_counter()
         self._signal(signal.SIGCONT)
         if last not in self._steps:
@@ -79,7 +79,7 @@ class _Side:
         return perf_counter() - begun
 
     def cpu_s(self) -> float:
-        """Of the orchestrator."""
+        """Return the CPU seconds that the orchestrator has used."""
         return sum(psutil.Process(self._network.orchestrator.pid).cpu_times()[:2])
 
     def copied_bytes(self) -> int:
@@ -117,7 +117,7 @@ def _round(threads: int, *, mirror_first: bool) -> dict[str, float]:
 
 
 def _mean(values: list[float]) -> dict[str, float | None]:
-    """With its standard error, which one value does not have."""
+    """Return the mean and its standard error, which is ``None`` for a single value."""
     error = round(stdev(values) / len(values) ** 0.5, 4) if len(values) > 1 else None
     return {"value": round(mean(values), 4), "standard_error": error}
 

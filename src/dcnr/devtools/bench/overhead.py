@@ -1,4 +1,4 @@
-"""``dcnr bench overhead``: what the orchestrator and a client cost while the model of `dcnr demo` trains on three PNodes.
+"""``dcnr bench overhead``: CPU use of the orchestrator and a client while the model of `dcnr demo` trains on three PNodes.
 
 The client is this process, which follows the session. The first steps are ignored, because processes load and compile then.
 """
@@ -30,7 +30,7 @@ FIRST_STEPS = 20
 STEPS = 150
 """Measured steps of a round, with ten checkpoints."""
 GOAL = 0.05
-"""Largest share of a core, both together."""
+"""Largest share of a core that the orchestrator and the client may use together."""
 
 
 def measure(rounds: int) -> Iterator[dict[str, Any]]:
@@ -75,6 +75,6 @@ def _shares(run: Run, processes: Mapping[str, Sequence[int]]) -> dict[str, float
 
 
 def _computed(processes: Mapping[str, Sequence[int]]) -> dict[str, float]:
-    """Seconds of computing so far."""
+    """Return the CPU seconds that each set of processes has used so far."""
     times = {name: [psutil.Process(pid).cpu_times() for pid in pids] for name, pids in processes.items()}
     return {name: float(sum(spent.user + spent.system for spent in each)) for name, each in times.items()}

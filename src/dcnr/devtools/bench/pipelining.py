@@ -18,7 +18,7 @@ from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.node_type import integer
 
 _TIMEOUT = timedelta(seconds=180)
-"""A rank whose partner ended must not wait for gloo's half hour."""
+"""Timeout of the process group, so that a rank whose partner has ended does not wait for gloo's half hour."""
 
 
 def main() -> None:
@@ -34,11 +34,11 @@ def main() -> None:
     from dcnr.compute.module import to_torch
 
     class Stage(nn.Module):
-        """Takes its one input by position, as the schedules want it."""
+        """A pipeline stage as a module that takes its one input by position, as torch's schedules require."""
 
         def __init__(self, definition: Definition) -> None:
             super().__init__()
-            # A network without a cost trains nothing by itself.
+            # A model without a loss has no trainable weights by default.
             self.network = to_torch(definition).requires_grad_()
             (self.name,) = {entry.name for entry in definition.inputs}
 
@@ -83,7 +83,7 @@ def main() -> None:
                 schedule.step(inputs)
             else:
                 schedule.step(target=targets)
-            # The schedule passes over what it takes for untrained in silence.
+            # The schedule silently skips what it takes for frozen.
             assert all(parameter.grad is not None for parameter in module.parameters())
             optimizer.step()
             optimizer.zero_grad()

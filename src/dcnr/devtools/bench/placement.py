@@ -1,4 +1,4 @@
-"""``dcnr bench placement``: the time of a placement for a large network and many PNodes."""
+"""``dcnr bench placement``: the time to place a large model on many PNodes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GOAL_S = 10.0
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """The benchmark's one line."""
+    """Return one figure: the median time of the placement search."""
     problem = a_problem()
     samples = []
     for _ in range(rounds):
@@ -46,7 +46,7 @@ def measure(rounds: int) -> list[dict[str, Any]]:
 
 
 def a_problem() -> Problem:
-    """A chain of layers that all PNodes together can hold, each of which has room for a few."""
+    """Build a placement problem: a chain of layers, and PNodes that each have room for a few of them."""
     graph = Graph("chain")
     current = graph.input("x", [WIDTH], "float32")
     for _ in range(VNODES - 1):

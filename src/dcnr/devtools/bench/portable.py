@@ -30,7 +30,7 @@ _HASH = "hash"
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """The benchmark's one line."""
+    """Return one figure: the speed of the portable kernels relative to torch's, with the hash of the trained state."""
     samples: dict[str, list[float]] = {kernels: [] for kernels in KERNELS}
     with ExitStack() as running:
         processes = {

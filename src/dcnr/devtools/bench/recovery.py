@@ -42,7 +42,7 @@ PNODES = 3
 ORCHESTRATORS = 2
 PRESET = "demo"
 HEAVY: dict[str, Any] = {"layers": 8, "dim": 256, "heads": 8, "vocab": 8192, "context": 32}
-"""8.4 M parameters, with AdamW 100 MB of state."""
+"""Model of the checkpoint measurement: 8.4 M parameters, with AdamW 100 MB of state."""
 ROWS = 512
 BATCH = 8
 MICROBATCHES = 4
@@ -50,7 +50,7 @@ CHECKPOINT_EVERY = 20
 DROPPED = 3
 SAMPLES = 5
 OFFSETS = (2, 6, 10, 14, 18)
-"""At how many steps after a commit PNodes are killed, in turn."""
+"""Numbers of steps after a commit at which PNodes are killed, in turn."""
 STEADY = 5
 """Number of steps before a kill that measure the duration of a step."""
 KILL_EVERY_S = 30.0
@@ -73,7 +73,7 @@ class SessionFollower:
         self.step = 0
         self.committed = 0
         self.done_at: list[float] = []
-        """Of the steps that came since :meth:`settle`, the last one first heard at its end."""
+        """Arrival times of the steps that were reported since :meth:`settle`, oldest first."""
         self._events: queue.Queue[tuple[float, SessionEvent | DCNRError | None]] = queue.Queue()
         threading.Thread(target=self._follow, daemon=True).start()
 
@@ -118,13 +118,13 @@ class SessionFollower:
 
 @dataclass(slots=True, kw_only=True)
 class PNodeLoss:
-    """Times after a killed PNode, in seconds."""
+    """Measured recovery from one killed PNode, in seconds."""
 
     regain_s: float
     step_s: float
-    """An undisturbed step before it."""
+    """Median duration of a step before the kill."""
     idle_s: float
-    """Between the last step before and the first one after it, beyond an undisturbed step."""
+    """Time between the last step before the kill and the first one after it, minus an undisturbed step."""
     steps_after_commit: int
     phases_ms: dict[str, float] = field(default_factory=dict)
 
@@ -192,7 +192,7 @@ def busiest(local: LocalNetwork, run: Run) -> int:
 
 
 def kill_pnode(local: LocalNetwork, follower: SessionFollower, offset: int) -> PNodeLoss:
-    """Kill the PNode with the most VNodes, ``offset`` steps after one that is kept; it is back when this returns."""
+    """Kill the PNode with the most VNodes ``offset`` steps after a checkpoint, measure the recovery, and restart the PNode."""
     follower.settle()
     follower.until(
         lambda event: (
@@ -225,7 +225,7 @@ def kill_pnode(local: LocalNetwork, follower: SessionFollower, offset: int) -> P
 
 
 def steady(times: Sequence[float]) -> list[tuple[float, float]]:
-    """The last :data:`STEADY` pairs of times that follow each other."""
+    """Return the last :data:`STEADY` pairs of consecutive times."""
     return list(zip(times[-STEADY - 1 :], times[-STEADY:], strict=False))
 
 
@@ -266,16 +266,13 @@ def owner(local: LocalNetwork, run: Run) -> tuple[int, list[Entry]]:
 
 
 def withdrawn(entries: Sequence[Entry], done: int) -> int:
-    """Of ``done`` steps, how many the rollbacks among ``entries`` had computed again."""
+    """Return how many of the ``done`` steps the rollbacks among ``entries`` have withdrawn."""
     bases = [int(entry.body["folded"]["base"][0]) for entry in entries if entry.kind is Kind.ROLLBACK]
     return max((done - base for base in bases), default=0)
 
 
 def kill_owner(local: LocalNetwork, follower: SessionFollower) -> tuple[float, int]:
-    """Kill the session's owner: seconds until a step beyond those done before, and how many of those were withdrawn.
-
-    It is back when this returns.
-    """
+    """Kill and restart the session's owner. Returns the seconds until a new step is done, and the number of withdrawn steps."""
     follower.settle()
     follower.until(lambda event: isinstance(event, StepDone) and len(follower.done_at) > STEADY)
     number, before = owner(local, follower.run)
@@ -302,7 +299,7 @@ def succession(deaths: Sequence[tuple[float, int]]) -> dict[str, Any]:
 
 
 def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> dict[str, Any]:
-    """The same session without and with kills. Killed PNodes are restarted as by `dcnr up`."""
+    """Compare the throughput of the same session without and with kills. Killed PNodes are restarted as by `dcnr up`."""
     speeds: dict[str, list[float]] = {}
     for name in ("undisturbed", "killed"):
         warn(f"{for_s:g} s of training, {name}")
@@ -320,7 +317,7 @@ def throughput(net: Client, local: LocalNetwork, model: Graph, for_s: float) -> 
 
 
 def under_kills(local: LocalNetwork, follower: SessionFollower, for_s: float, *, kills: bool) -> list[float]:
-    """Tokens per second in each stretch of :data:`KILL_EVERY_S`, in whose middle the kill is."""
+    """Return the tokens per second of each period of :data:`KILL_EVERY_S`. With ``kills``, a PNode is killed in its middle."""
     restarter = Restarter(local, warn)
     tokens = [0] * int(for_s // KILL_EVERY_S)
     begun = time.monotonic()
@@ -347,7 +344,7 @@ def under_kills(local: LocalNetwork, follower: SessionFollower, for_s: float, *,
 
 
 def checkpoints(net: Client, model: Graph, store: str, samples: int) -> Iterator[dict[str, Any]]:
-    """The last commit of short sessions: nothing trains beside it, on either side."""
+    """Compare the last checkpoint of short sessions, during which nothing trains, with plain writes of the same bytes to a store."""
     parameters = sum(math.prod(p.shape) for v in analyse(model.definition()).vnodes.values() for p in v.parameters)
     times, puts, sizes = [], [], []
     for number in range(samples):
@@ -378,7 +375,7 @@ def checkpoints(net: Client, model: Graph, store: str, samples: int) -> Iterator
 
 
 async def put(url: str, sizes: Mapping[str, int]) -> float:
-    """Seconds that objects of these sizes take, all at once."""
+    """Write objects of these sizes to a store concurrently, and return the seconds that this took."""
     store = await open_store(url, os.environ)
     prefix = f"bare/{secrets.token_hex(8)}"
     objects = {f"{prefix}/{vnode}": os.urandom(size) for vnode, size in sizes.items()}
@@ -390,7 +387,7 @@ async def put(url: str, sizes: Mapping[str, int]) -> float:
 
 
 def slowdown(net: Client, model: Graph, rounds: int) -> dict[str, Any]:
-    """Seconds for the same steps with and without checkpoints, alternating."""
+    """Measure the slowdown by checkpoints, alternating the same steps with and without them."""
     seconds: dict[int, list[float]] = {CHECKPOINT_EVERY: [], 0: []}
     for turn in range(rounds):
         for every, taken in seconds.items():

@@ -1,8 +1,8 @@
-"""``dcnr bench scale``: how much faster more PNodes train, with gradients as whole numbers.
+"""``dcnr bench scale``: the speedup of data-parallel training with quantized gradients.
 
-Two real PNodes of one thread are compared with one, directly connected and behind slow lines. Both networks run all the time, and train
-in turn while the other one is idle. The first steps of every session are ignored, because processes load and measure then. Larger numbers
-of PNodes are simulated (:mod:`dcnr.devtools.bench.scale_simulated`).
+Two real PNodes of one thread are compared with one, directly connected and behind slow connections. Both networks stay up and train in
+turn. The first steps of every session are ignored, because processes load and measure then. Larger numbers of PNodes are simulated
+(:mod:`dcnr.devtools.bench.scale_simulated`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from dcnr.session.recipe import AdamW, Constant, Recipe
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 4096, "context": 128}
 ROWS = 8
-"""Of a microbatch."""
+"""Sequences per microbatch."""
 MICROBATCHES = 8
 GRADIENT_BITS = 8
 DROPPED, MEASURED = 3, 6
@@ -42,19 +42,19 @@ GOAL = 1.0
 """Tokens per second of two PNodes, as a multiple of those of one."""
 LINE_BYTES_PER_S, LINE_DELAY_S = 10e6 / 8, 0.05
 LINE_MODEL: dict[str, Any] = {"layers": 2, "dim": 128, "heads": 4, "vocab": 1024, "context": 128}
-"""Smaller, because its last state crosses the line, too."""
+"""Model for slow connections: smaller, because its last checkpoint crosses them too."""
 LINE_DROPPED, LINE_MEASURED = 1, 3
 LINE_GAIN = 1.3
-"""The batch is doubled until ``dcnr plan`` predicts this."""
+"""Speedup on slow connections that ``dcnr plan`` must predict. The batch is doubled until it does."""
 _MICROBATCHES_MOST = 1024
 SIMULATED_MOST = 100
 
 Clients = Mapping[int, Client]
-"""By the number of PNodes."""
+"""Clients of the compared networks, by their number of PNodes."""
 
 
 class _SlowNetwork(LocalNetwork):
-    """Each PNode opens its connections through a slow line of its own."""
+    """A local network in which each PNode connects through its own throttled uplink."""
 
     def start(self) -> None:
         self._switch = Switch(LINE_BYTES_PER_S, LINE_DELAY_S)
@@ -63,7 +63,7 @@ class _SlowNetwork(LocalNetwork):
 
 
 def measure(rounds: int, pnodes: int | None = None) -> Iterator[dict[str, Any]]:
-    """``pnodes``: only simulate, with up to so many; 0 = do not simulate."""
+    """Yield the scaling figures. With ``pnodes``, only simulate, up to that many PNodes; with 0, only run real ones."""
     if not pnodes:
         with _networks(LocalNetwork) as clients:
             yield _compare("two_pnodes_of_one", clients, MODEL, MICROBATCHES, (DROPPED, MEASURED), rounds)
@@ -89,7 +89,7 @@ def _networks(two: type[LocalNetwork]) -> Iterator[Clients]:
 
 
 def _planned(client: Client) -> tuple[int, float]:
-    """A number of microbatches with which the PNodes of a network gain on slow lines, and how much, as ``dcnr plan`` predicts it."""
+    """Return a number of microbatches with which two PNodes gain on slow connections, and the speedup that ``dcnr plan`` predicts."""
     written = analyse(templates.gpt(**LINE_MODEL).definition())
     candidates = (replace(as_candidate(info), link_bytes_per_s=LINE_BYTES_PER_S) for info in client.nodes())
     recipe = Recipe(steps=1, batch_size=ROWS, microbatches=1)
@@ -109,7 +109,7 @@ def _planned(client: Client) -> tuple[int, float]:
 def _compare(
     name: str, clients: Clients, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], rounds: int
 ) -> dict[str, Any]:
-    """``steps``: the numbers of those that are ignored and measured."""
+    """Return the figure of two PNodes' speed relative to one. ``steps``: the numbers of warm-up and measured steps."""
     warn("preparing the text")
     datasets = {
         count: client.add_data(python_corpus(), name="python", tokenizer=f"bpe:{model['vocab']}")
@@ -136,7 +136,7 @@ def _compare(
 def _train(
     client: Client, dataset: str, model: Mapping[str, Any], microbatches: int, steps: tuple[int, int], seed: int
 ) -> list[float]:
-    """Tokens per second of the steps behind the first ones."""
+    """Train one session, and return the tokens per second of each step after the warm-up."""
     run = client.train(
         templates.gpt(**model),
         dataset,

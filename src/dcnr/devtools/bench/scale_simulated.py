@@ -20,28 +20,28 @@ from dcnr.session.recipe import Recipe
 
 MODEL: dict[str, Any] = {"layers": 12, "dim": 768, "heads": 12, "vocab": 50_304, "context": 1024}
 BATCH = 512
-"""Rows of a step. Each is a microbatch."""
+"""Sequences per step. Each is a microbatch."""
 GRADIENT_BITS = 8
 FASTEST_GFLOPS, SPREAD = 300.0, 10.0
 HOME = Bandwidth(up_bytes_per_s=10e6 / 8, down_bytes_per_s=50e6 / 8)
 HOME_LATENCY_US = (10_000, 50_000)
 STAY_S = 4 * 3600.0
 STEPS = {1: 1, 10: 8, 100: 6, 1000: 2}
-"""Numbers of PNodes, and of the steps that are measured in a round."""
+"""Measured steps per round, by the number of PNodes."""
 GROWN = 10, 100
-"""Numbers of PNodes that are compared with the same number of rows for each."""
+"""Two numbers of PNodes that are compared with the same number of sequences per PNode (weak scaling)."""
 LOCAL = Bandwidth(up_bytes_per_s=1e9 / 8, down_bytes_per_s=1e9 / 8)
 LOCAL_LATENCY_US = (100, 500)
 LOCAL_PNODES, LOCAL_GFLOPS, LOCAL_BATCH, LOCAL_STEPS = (2, 8), 100.0, 64, 4
 HEARTBEAT_FACTOR = 20
 PATIENCE_S = 86_400.0
 TOKENS_GOALS = 1400.0, 2500.0
-"""Without and with a delay."""
+"""Goals in tokens per second, without and with a delay."""
 GROWTH_GOAL, CORES_GOAL, BYTES_TOLERANCE = 8.0, 1.0, 0.1
 
 
 def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
-    """``most``: the largest number of PNodes. A thousand are simulated once."""
+    """Yield the figures of simulations with up to ``most`` PNodes. A thousand PNodes are simulated only once."""
     speeds = {}
     for count, steps in STEPS.items():
         if count <= most:
@@ -66,7 +66,7 @@ def measure(rounds: int, most: int) -> Iterator[dict[str, Any]]:
 
 
 def homes(count: int, batch: int) -> ScaleSetting:
-    """A community on home lines. Speeds are evenly spread on a logarithmic scale; a single PNode is the fastest one, and stays."""
+    """Return a setting with home connections. PNode speeds are evenly spaced on a log scale; a single PNode is the fastest and stays."""
     if count == 1:
         return _setting([FASTEST_GFLOPS], batch, HOME, HOME_LATENCY_US, 0.0)
     speeds = [FASTEST_GFLOPS / SPREAD ** ((number + 0.5) / count) for number in range(count)]
@@ -96,7 +96,7 @@ def _rounds(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult]
     results = []
     for seed in range(rounds):
         warn(f"round {seed + 1} of {rounds}: simulating {len(setting.gflops)} PNodes")
-        # A search for garbage in all simulated processes would count as time of the orchestrator.
+        # Garbage collection across all simulated processes would count as time of the orchestrator.
         gc.disable()
         try:
             results.append(ScaleWorld(setting, seed, time.process_time).measure(steps, PATIENCE_S))
@@ -111,7 +111,7 @@ def _tokens_per_s(results: Sequence[ScaleResult]) -> float:
 
 
 def _planned(setting: ScaleSetting) -> StepEstimate:
-    """What ``dcnr plan`` predicts for all of the PNodes."""
+    """Return the step time and traffic that ``dcnr plan`` predicts with all PNodes of the setting."""
     estimator = step_estimator(setting.problem(), GRADIENT_BITS)
     assert estimator is not None
     return estimator.step_with(len(setting.gflops), setting.recipe.microbatches)

@@ -24,7 +24,7 @@ from dcnr.model.graph import from_canonical_json
 def main() -> None:
     torch.set_num_threads(1)
     definition = from_canonical_json(Path(sys.argv[1]).read_bytes())
-    # A network without a cost trains nothing by itself.
+    # A model without a loss has no trainable weights by default.
     module = to_torch(definition).requires_grad_()
     optimizer = torch.optim.AdamW(module.parameters(), lr=3e-4, fused=True)
     inputs = {entry.name: entry for entry in definition.inputs}
@@ -35,7 +35,7 @@ def main() -> None:
         rows = request["batch"] // count
 
         def fed(rows: int = rows) -> dict[str, Tensor]:
-            """Token ids small enough for any vocabulary, or what a stage before would send, its gradient wanted."""
+            """Return random inputs: token ids that fit any vocabulary, or activations of a previous stage that require a gradient."""
             return {
                 name: torch.randint(2, (rows, *entry.shape))
                 if entry.dtype == "int64"

@@ -1,8 +1,7 @@
-"""``dcnr bench serve``: how fast answers are written, beside ``transformers`` and llama.cpp with models of the same shapes. What needs a network is
-in :mod:`dcnr.devtools.bench.serve_load` and :mod:`dcnr.devtools.bench.serve_latency`.
+"""``dcnr bench serve``: prefill and decode speed, compared with ``transformers`` and llama.cpp on models of the same shapes.
 
-As the main module it is the measured process. All programs take turns in it with two threads each, so that other load affects them
-alike. The weights are random, because they do not change the speed.
+Run as a script, it is the measured process. The engines take turns in it with two threads each, so that other load affects them alike. The
+weights are random, which does not change the speed. ``serve_load`` and ``serve_latency`` have the figures that need a network.
 """
 
 from __future__ import annotations
@@ -30,14 +29,14 @@ if TYPE_CHECKING:
 
 THREADS: Final = 2
 DECODE_TOKENS: Final[Mapping[int, int]] = {1: 17, 4: 9, 16: 5}
-"""Numbers of answers that are written at the same time, with the tokens of each in a turn. The time of the first token is not counted."""
+"""Tokens that each sequence decodes in a turn, by the number of concurrent sequences. The time of the first token is not counted."""
 ENOUGH_S: Final = 20.0
-"""A figure without a goal gets no further round after so much time: long turns vary less than short ones."""
+"""Time after which a figure without a goal gets no further round: long turns vary less than short ones."""
 WARM_UP: Final = 16
-"""Tokens of a prompt whose time is not counted, because it includes page faults."""
+"""Length of the warm-up prompt, which is not timed because it includes page faults."""
 NETWORK: Final = "network"
 CHUNK: Final = 128
-"""Tokens of a prompt that DCNR computes at a time."""
+"""Chunk size of DCNR's chunked prefill, in tokens."""
 OWN: Final = "dcnr"
 WEIGHT_STD: Final = 0.02
 MODELS: Final[Mapping[str, tuple[dict[str, Any], tuple[int, ...]]]] = {
@@ -60,17 +59,17 @@ MODELS: Final[Mapping[str, tuple[dict[str, Any], tuple[int, ...]]]] = {
         (256, 2048),
     ),
 }
-"""Fields of ``config.json``, and the numbers of tokens before the measured ones."""
+"""Each compared model's fields of ``config.json``, and its measured prompt lengths."""
 GOALS: Final[Mapping[tuple[str, int, str], Mapping[int, float]]] = {
     ("gpt2", 256, "llama.cpp"): {0: 0.8, 1: 0.4, 4: 1.0, 16: 1.25},
     ("gpt2", 256, "transformers"): {1: 1.8, 4: 2.5},
 }
-"""By the number of answers; 0 = the prompt."""
+"""Goals for the speed ratio, by (model, prompt length, other engine) and the number of concurrent sequences; 0 = prefill."""
 
 
 def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[dict[str, Any]]:
-    """A line for each figure, and one for each program that is not installed. ``requests``: instead, ask a small model so often, and then kill
-    PNodes that answer. ``only``: one of :data:`MODELS`, or :data:`NETWORK`."""
+    """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, or :data:`NETWORK`.
+    ``requests``: instead, send that many requests to a small model, and then measure failover."""
     from dcnr.devtools.bench import serve_latency, serve_load
 
     if requests is not None:
@@ -92,7 +91,7 @@ def measure(rounds: int, requests: int | None = None, only: str | None = None) -
 
 
 def compared(model: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
-    """The speeds of a model, relative to those of other programs."""
+    """Yield DCNR's speeds with a model, relative to those of the other engines."""
     warn(f"loading {model} in each program")
     for result in run_child(__name__, [json.dumps([model, config, contexts, rounds])], THREADS, portable=False):
         if "left_out" in result:
@@ -102,7 +101,7 @@ def compared(model: str, config: Mapping[str, Any], contexts: Sequence[int], rou
 
 
 def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[float]]) -> Iterator[dict[str, Any]]:
-    """``speeds``: tokens per second of each program, by round."""
+    """Yield DCNR's speed relative to each other engine. ``speeds``: tokens per second of each engine, by round."""
     what = f"{count}_answers" if count else "prompt"
     for program, samples in speeds.items():
         if program == OWN and len(speeds) > 1:
@@ -122,19 +121,19 @@ def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[
 
 
 class Engine(Protocol):
-    """What is measured."""
+    """An inference engine whose prefill and decode are timed."""
 
     def prefill(self, text: list[int]) -> None:
-        """Compute a prompt as a new one, up to the next token."""
+        """Prefill a prompt without prefix caching, up to the logits of the next token."""
 
     def decode(self, text: list[int], count: int) -> list[float]:
-        """Continue the prompt that was read last ``count`` times at once. Returns when each step had ended (:data:`DECODE_TOKENS`)."""
+        """Decode ``count`` concurrent continuations of the last prompt. Returns the end time of each step (:data:`DECODE_TOKENS`)."""
 
 
 def turns(
     model: str, programs: Mapping[str, Engine], contexts: Sequence[int], rounds: int, vocabulary: int
 ) -> Iterator[dict[str, Any]]:
-    """The tokens per second of all programs, which alternate. All answers continue the prompt of the last round."""
+    """Yield the tokens per second of all engines, which take turns. Decoding continues the prompt of the last prefill round."""
     draw = random.Random(0)
     text = draw.choices(range(vocabulary), k=min(WARM_UP, *contexts))
     for program in programs.values():
@@ -156,7 +155,7 @@ def turns(
 
 
 def _speed(program: Engine, text: list[int], count: int) -> float:
-    """Tokens per second of ``count`` answers together; 0 = of the prompt."""
+    """Return the decode tokens per second of ``count`` concurrent sequences together; with 0, those of the prefill."""
     if count:
         ends = program.decode(text, count)
         return count * (len(ends) - 1) / (ends[-1] - ends[0])
@@ -166,7 +165,7 @@ def _speed(program: Engine, text: list[int], count: int) -> float:
 
 
 class DcnrEngine:
-    """The decoder of a PNode."""
+    """DCNR's KV-cached decoder, as a PNode runs it."""
 
     def __init__(self, model: DecoderSpec, context: int) -> None:
         import torch
@@ -210,7 +209,7 @@ class DcnrEngine:
 
 
 class TransformersEngine:
-    """``generate`` in float32, with its usual cache."""
+    """``transformers``' ``generate`` in float32, with its default KV cache."""
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         import torch
@@ -253,7 +252,7 @@ class TransformersEngine:
 
 
 class LlamaCppEngine:
-    """Its server within this process, with weights in Q8_0."""
+    """llama.cpp's server within this process, with weights in Q8_0."""
 
     def __init__(self, model: DecoderSpec, context: int) -> None:
         library = importlib.import_module("xllamacpp")
@@ -270,7 +269,7 @@ class LlamaCppEngine:
             self._server = library.Server(options)
 
     def _ask(self, text: list[int], on_token: Callable[[Any], None] | None, **more: Any) -> Any:
-        # It computes answers together only if their slots follow each other, so the first one gets the first slot.
+        # It only batches sequences in consecutive slots, so the first one gets the first slot.
         request = {"prompt": text, "temperature": 0, "ignore_eos": True, "id_slot": 0, "stream": on_token is not None}
         answer = self._server.handle_completions(request | more, *([on_token] if on_token else []))
         if isinstance(answer, dict) and "error" in answer:
@@ -294,7 +293,7 @@ class LlamaCppEngine:
 
 
 def write_gguf(path: Path, model: DecoderSpec) -> None:
-    """A file for llama.cpp with random weights, in the form of GPT-2 or Llama. The embedding is also the head."""
+    """Write a GGUF file with random weights, in the architecture of GPT-2 or Llama. The head is tied to the embedding."""
     import numpy as np
 
     library = importlib.import_module("gguf")
@@ -319,7 +318,7 @@ def write_gguf(path: Path, model: DecoderSpec) -> None:
     file.add_eos_token_id(model.vocab - 1)
 
     def matrix(name: str, rows: int, columns: int) -> None:
-        # Blocks of 32 numbers: a scale in fp16, then whole numbers.
+        # Blocks of 32 values: a scale in fp16, then 8-bit integers.
         blocks = draw.integers(0, 256, (rows, columns // 32, 34), dtype=np.uint8)
         blocks[..., :2] = np.frombuffer(np.float16(WEIGHT_STD / 74).tobytes(), np.uint8)
         file.add_tensor(f"{name}.weight", blocks.reshape(rows, -1), raw_dtype=library.GGMLQuantizationType.Q8_0)
@@ -357,7 +356,7 @@ def write_gguf(path: Path, model: DecoderSpec) -> None:
 
 
 def run(name: str, config: Mapping[str, Any], contexts: Sequence[int], rounds: int) -> Iterator[dict[str, Any]]:
-    """Measure the programs that are installed."""
+    """Measure the engines that are installed."""
     from dcnr.huggingface.families import family_of
 
     family = family_of(config)

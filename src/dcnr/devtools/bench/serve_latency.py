@@ -1,5 +1,4 @@
-"""The parts of ``dcnr bench serve`` that time answers in a network: the first token, the speed while the same PNode trains, and what it costs
-to split a model."""
+"""Latency figures of ``dcnr bench serve``: time to first token, decode speed while the PNode trains, and the cost of pipeline stages."""
 
 from __future__ import annotations
 
@@ -27,14 +26,14 @@ if TYPE_CHECKING:
     from dcnr.client.inference import Answers
 
 THREADS: Final = 2
-"""With which the PNode trains."""
+"""Number of threads with which the PNode trains."""
 PROMPTS: Final = (16, 256)
-"""Tokens before a first one."""
+"""Prompt lengths for which the time to first token is measured."""
 TOKENS: Final = 100
-"""Of an answer whose speed is measured."""
+"""Length of a completion whose decode speed is measured."""
 STAGES: Final = (1, 2, 3)
 _BYTES: Final = range(32, 127)
-"""Tokens that every model here has."""
+"""Token ids that are in the vocabulary of every model of this benchmark."""
 
 
 def trained() -> Graph:
@@ -42,7 +41,7 @@ def trained() -> Graph:
 
 
 def divisible() -> Graph:
-    """It is small, so that the time of its arithmetic does not hide that of the hops."""
+    """Build the model that is split into pipeline stages. It is small, so that its compute time does not hide that of the hops."""
     return templates.gpt(layers=6, dim=128, heads=2, vocab=300, context=128)
 
 
@@ -60,7 +59,7 @@ def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[s
 
 
 async def _token_s(answers: Answers, tokens: int) -> float:
-    """The time from one token of an answer to the next, on average."""
+    """Return the mean inter-token latency of one completion, in seconds."""
     arrived: list[float] = []
     async with aclosing(answers.stream(PROMPT, max_tokens=tokens)) as pieces:
         async for piece in pieces:
@@ -74,7 +73,7 @@ async def _token_s(answers: Answers, tokens: int) -> float:
 def times(
     served: Graph, training: Graph, rounds: int, tokens: int = TOKENS, threads: int = THREADS
 ) -> Iterator[dict[str, Any]]:
-    """The time to the first token of ``served``, and its speed while the same PNode trains another model."""
+    """Measure the time to first token of ``served``, and its decode speed while the same PNode trains another model."""
     warn("the time to the first token")
     with serving(served, 1, threads, gateway=True) as local:
         yield from _first_tokens(local, rounds)
@@ -106,7 +105,7 @@ def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
 
 
 async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, tokens: int) -> dict[str, list[float]]:
-    """Tokens per second of an answer, without and with a session in turn."""
+    """Measure the tokens per second of a completion, alternately without and with a running session."""
     from dcnr.roles.client import connect_async
 
     text = local.home / "text.txt"
@@ -132,7 +131,7 @@ async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, token
 
 
 def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[dict[str, Any]]:
-    """What a token takes longer for each PNode of a split model. The networks run all the time, and answer in turn."""
+    """Measure the latency per token that each pipeline stage adds. All networks stay up, and serve requests in turn."""
     warn(f"a model on {', '.join(map(str, STAGES))} PNodes")
     with ExitStack() as stack:
         networks = {
@@ -141,14 +140,14 @@ def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[dict[str, 
         }
         token_ms = asyncio.run(_token_ms(networks, rounds, tokens))
     for stages in STAGES[1:]:
-        # A token goes around, so it makes as many hops as there are parts.
+        # A token travels in a ring, so it makes as many hops as there are stages.
         value = median(split - whole for split, whole in zip(token_ms[stages], token_ms[1], strict=True)) / stages
         against = f"milliseconds per token of a small model on one PNode, and on {stages} of this machine"
         yield _figure(f"hop_of_{stages}", value, "ms", against, {f"pnodes_{n}": token_ms[n] for n in (1, stages)})
 
 
 def _memory(graph: Graph, stages: int) -> int | None:
-    """For each PNode: one byte too little for fewer parts."""
+    """Return the memory per PNode that forces ``stages`` pipeline stages: one byte too little for fewer."""
     if stages == 1:
         return None
     line = layout_of(rewritten(analyse(graph.definition()), SERVING), "fp16")

@@ -1,5 +1,4 @@
-"""The parts of ``dcnr bench serve`` that put a network under strain: how long an answer pauses when its PNode is killed, whether many streams
-at once arrive, and whether processes grow with the number of requests.
+"""Load tests of ``dcnr bench serve``: the failover pause when a replica is killed, many concurrent streams, and memory growth.
 
 The weights are random, because they change none of this.
 """
@@ -43,21 +42,21 @@ if TYPE_CHECKING:
 NAME: Final = "benchmark"
 PROMPT: Final = tuple(range(20, 36))
 BEFORE_KILL: Final = 300
-"""Tokens of an answer before its PNode is killed."""
+"""Tokens of a completion that arrive before its replica is killed."""
 AFTER_KILL: Final = 20
-"""Tokens after it."""
+"""Tokens of a completion that follow the kill."""
 PAUSE_GOAL_S: Final = 3.0
 GROWTH_GOAL_BYTES: Final = 1_000
-"""For each request. A day of the gateway may have a million."""
+"""Allowed memory growth per request. A gateway may serve a million requests a day."""
 CONCURRENCY: Final = 8
 SAMPLES: Final = 10
 SETTLING_S: Final = 2.0
-"""After that, heartbeats say that nobody else waits for an answer."""
+"""Time after which heartbeats no longer report earlier requests as running."""
 SERVING: Final = "dcnr.roles.serving"
 STREAMS: Final = 200
 STREAM_TOKENS: Final = 100
 PATIENCE_S: Final = 300.0
-"""For a response of the gateway."""
+"""Timeout for a response of the gateway."""
 
 
 def gpt2() -> Graph:
@@ -100,7 +99,7 @@ def model(graph: Graph) -> RandomModel:
 def serving(
     graph: Graph, pnodes: int, threads: int = 1, *, gateway: bool = False, memory_bytes: int | None = None
 ) -> Iterator[LocalNetwork]:
-    """A network that has the model as the release :data:`NAME`."""
+    """Start a local network that has the model as the release :data:`NAME`."""
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.
     from dcnr.roles.client import connect
 
@@ -115,7 +114,7 @@ def serving(
 
 
 def connected(local: LocalNetwork) -> closing[http.client.HTTPConnection]:
-    """To its gateway."""
+    """Open an HTTP connection to the network's gateway."""
     return closing(http.client.HTTPConnection(local.gateways[0].address, timeout=PATIENCE_S))
 
 
@@ -125,7 +124,7 @@ def _send(connection: http.client.HTTPConnection, **fields: Any) -> None:
 
 
 def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
-    """The response to a request with these fields. Raises :class:`ComputeError` if it is refused."""
+    """Send a completion request with these fields and return its response. Raises :class:`ComputeError` if it is refused."""
     _send(connection, **fields)
     response = connection.getresponse()
     answer = json.load(response)
@@ -138,7 +137,7 @@ def complete(connection: http.client.HTTPConnection, **fields: Any) -> Any:
 
 
 def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
-    """Kill the PNode that writes an answer, where another one has loaded the model."""
+    """Measure the failover pause: kill the replica that is decoding a response while a second replica is ready."""
     with serving(graph, 2) as local:
         pauses_s = asyncio.run(_pauses(local, rounds))
     value = sorted(pauses_s)[len(pauses_s) // 2]
@@ -170,7 +169,7 @@ async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
 
 
 async def _load_twice(net: AsyncClient, answers: Answers) -> None:
-    """Ask so much at once that a second PNode loads the model."""
+    """Send so many concurrent requests that a second replica loads the model."""
 
     async def ask(seed: int) -> None:
         while True:
@@ -191,13 +190,13 @@ async def _load_twice(net: AsyncClient, answers: Answers) -> None:
 
 
 async def loaded(net: AsyncClient) -> dict[str, int]:
-    """PNodes that have loaded the model, with the number of their answers."""
+    """Return the ready replicas, each with its number of running requests."""
     states = [(node.descriptor.peer, state) for node in await net.nodes() for state in node.servings]
     return {peer: state.open for peer, state in states if state.state == "ready"}
 
 
 async def _pause(local: LocalNetwork, net: AsyncClient, answers: Answers, seed: int) -> float:
-    """The longest time between two tokens after the kill. No PNode has computed this text before."""
+    """Return the longest gap between two tokens after the kill. No replica has this text in its prefix cache."""
     await asyncio.sleep(SETTLING_S)
     count, killed, longest_s, last_at = 0, False, 0.0, time.monotonic()
     async with aclosing(answers.stream(PROMPT[::-1], max_tokens=BEFORE_KILL + AFTER_KILL, seed=seed)) as pieces:
@@ -243,7 +242,7 @@ def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> 
 
 
 def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
-    """Watch the gateway take ``count`` requests, until it has all or begins to end them."""
+    """Poll the gateway until ``count`` requests are open or they begin to end. Returns the peak number of open requests."""
     most = 0
     for _ in range(count):
         open_now = _open_requests(connection)
@@ -255,7 +254,7 @@ def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
 
 
 def _open_requests(connection: http.client.HTTPConnection) -> int:
-    """How many others the gateway is answering."""
+    """Return the number of open requests at the gateway, without this one."""
     connection.request("GET", "/metrics")
     match = re.search(r"^dcnr_http_requests_open (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
     assert match is not None
@@ -263,7 +262,7 @@ def _open_requests(connection: http.client.HTTPConnection) -> int:
 
 
 def _failure(connection: http.client.HTTPConnection) -> str:
-    """What is wrong with the stream that was asked for; '' = it is whole."""
+    """Read the requested stream and return what is wrong with it; '' if it is complete."""
     try:
         response = connection.getresponse()
         return stream_failure(response.status, response.read().decode())
@@ -272,7 +271,7 @@ def _failure(connection: http.client.HTTPConnection) -> str:
 
 
 def stream_failure(status: int, body: str) -> str:
-    """What is wrong with a response; '' = it is a whole stream."""
+    """Return what is wrong with a streamed response; '' if it is complete."""
     if status != 200:
         return f"status {status}: {body}"
     events = [line.removeprefix("data: ") for line in body.splitlines() if line.startswith("data: ")]
@@ -287,7 +286,7 @@ def stream_failure(status: int, body: str) -> str:
 
 
 def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
-    """Answer ``count`` requests to the gateway, and compare the memory of its network after a tenth of them with that at the end."""
+    """Send ``count`` requests to the gateway, and compare the processes' memory after a tenth of them with that at the end."""
     with serving(graph, 1, gateway=True) as local:
         begun_at = time.monotonic()
         samples: list[dict[str, int]] = []
@@ -325,7 +324,7 @@ def _ask(local: LocalNetwork, numbers: Sequence[int]) -> None:
 
 
 def _memory(local: LocalNetwork) -> dict[str, int]:
-    """Bytes that each process has for itself."""
+    """Return the unique set size of each process of the network, in bytes."""
     processes = {child.name: psutil.Process(child.pid) for child in local.children}
     answering = [one for one in psutil.Process().children(recursive=True) if SERVING in " ".join(one.cmdline())]
     processes |= {f"answers-{number}": one for number, one in enumerate(answering)}

@@ -1,4 +1,4 @@
-"""Makes a separate network of a segment, which ``dcnr bench train`` runs in plain PyTorch."""
+"""Extracts a pipeline stage as a model of its own, which ``dcnr bench train`` runs in plain PyTorch."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from dcnr.model.network import Network
 
 
 def stage(network: Network, vnodes: Collection[VNodeId]) -> Definition:
-    """The network of only ``vnodes``, without costs. No weight may be tied across its border.
+    """Return the model that consists of ``vnodes`` only, without losses. No weight may be tied across its boundary.
 
-    A tensor that enters from outside is an input named ``<node id>_<slot>`` after where it comes from; one that leaves is
-    an output of the same name. The whole network's inputs and outputs keep their names.
+    A tensor that enters from outside is an input named ``<node id>_<slot>`` after its source; one that leaves is an output of the same
+    name. The whole model's inputs and outputs keep their names.
     """
     whole = network.definition
     nodes = tuple(node for node in whole.nodes if node.id in vnodes and node.type != "cost")

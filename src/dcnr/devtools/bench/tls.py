@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 ENDS = ("near", "far")
 TENSOR_BYTES = 64 << 20
 TENSORS = 4
-"""In a round: 256 MB."""
+"""Tensors per throughput measurement: 256 MB in total."""
 MODEL: dict[str, Any] = {"layers": 4, "dim": 192, "heads": 6, "vocab": 1024, "context": 64}
 TRANSFERS = 10
 """Measurements of the throughput in each round: single ones differ by a fifth."""
@@ -99,18 +99,18 @@ def _throughputs(rounds: int) -> list[tuple[float, float]]:
                 link_at, stream_at = json.loads(far.stdout.readline())
                 return asyncio.run(_in_turns(rounds, Path(name), link_at, stream_at))
             finally:
-                far.stdin.close()  # It ends.
+                far.stdin.close()  # This ends the process.
 
 
 async def _in_turns(rounds: int, folder: Path, link_at: str, stream_at: str) -> list[tuple[float, float]]:
     async with _link(folder, link_at) as link, _stream(folder, stream_at) as stream:
-        await link()  # The first round measures the line.
+        await link()  # The first transfer estimates the bandwidth.
         await stream()
         return [(await link(), await stream()) for _ in range(rounds)]
 
 
 def _found_community(folder: Path) -> None:
-    """A community of the two processes."""
+    """Write the keys and the charter of a community of the two processes."""
     from dcnr.runtime.keys import open_key
     from dcnr.system.charter_files import seal
     from dcnr.trust.charter import Charter
@@ -125,7 +125,7 @@ def _found_community(folder: Path) -> None:
 
 
 def _end(folder: Path, name: str) -> LinkEnd:
-    """One of the two members."""
+    """Create one of the two ends of the link, as a member of the community."""
     from dcnr.devtools.bench.link import LinkEnd
     from dcnr.membership.identity import peer_of
     from dcnr.roles.joining import open_community
@@ -145,13 +145,13 @@ def _end(folder: Path, name: str) -> LinkEnd:
 
 
 def _content() -> bytes:
-    """Random bytes. The system would keep zeros in a single page, which is always in the processor's cache."""
+    """Return random bytes to send. The system would keep zeros in a single page, which is always in the processor's cache."""
     return random.Random(0).randbytes(TENSOR_BYTES)
 
 
 @asynccontextmanager
 async def _link(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaitable[float]]]:
-    """Sends tensors over a link; returns bytes per second."""
+    """Yield a function that sends tensors over a DCNR link and returns bytes per second."""
     import numpy as np
 
     from dcnr.devtools.bench.link import frame
@@ -182,7 +182,7 @@ async def _link(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaita
 
 @asynccontextmanager
 async def _stream(folder: Path, address: str) -> AsyncIterator[Callable[[], Awaitable[float]]]:
-    """Sends the same bytes over a bare gRPC stream; returns bytes per second."""
+    """Yield a function that sends the same bytes over a bare gRPC stream and returns bytes per second."""
     import grpc
 
     from dcnr.runtime.keys import open_certificate
@@ -209,7 +209,7 @@ async def _stream(folder: Path, address: str) -> AsyncIterator[Callable[[], Awai
 
 
 async def _far_end(folder: Path) -> None:
-    """The other process: takes what is sent, until its standard input ends."""
+    """Run the receiving process, until its standard input ends."""
     import grpc
 
     from dcnr.membership.identity import peer_of
@@ -293,8 +293,7 @@ def _speed(client: Client) -> float:
 
 
 def _join() -> float:
-    """Seconds from the start of a PNode that nobody knows to its first finished task. The only other PNode has just gone, so that
-    a session waits for it."""
+    """Return the seconds from the start of a new PNode to its first finished task, for a session whose only PNode was just killed."""
     with (
         tempfile.TemporaryDirectory(prefix="dcnr-bench-") as folder,
         LocalNetwork(Path(folder), 1, community=True) as network,

@@ -1,7 +1,7 @@
-"""``dcnr bench tolerance``: how differently machines round, and which wrong results an auditor of another numeric class still finds.
+"""``dcnr bench tolerance``: how differently machines round, and which wrong results an auditor of another numeric class still detects.
 
-As the main module it is a measured process. The first one trains networks and keeps what enters and leaves their segments in one more
-step. The others have kernels for older CPUs. They compute the same segments from the same inputs, and compare.
+Run as a script, it is a measured process. The first one trains models and records the inputs and outputs of their segments in one more
+step. The others have kernels for older CPUs: they compute the same segments from the same inputs, and compare.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ CLASSES: Mapping[str, Mapping[str, str]] = {
 difference is the complete rounding error of a result, whatever the kernels: that of two machines is rarely larger than both of theirs."""
 PRECISIONS = ("float64", "float32", "bf16")
 TRAINED_STEPS: Mapping[str, int] = {"deep": 2, "wide": 2, "llama": 2, "images": 5, "fitted": 60}
-"""Networks, and how long they are trained. The last one then knows its data, so that its loss is small."""
+"""Training steps of each model before it is measured. The last model then fits its data, so that its loss is small."""
 RESULTS, TENSORS = 1_000_000, 8
-"""Simulated audits, and what is compared in each of them."""
+"""Number of simulated audits, and of tensors that each compares."""
 DETECTED = 0.99
 
 
 def measure(rounds: int) -> list[dict[str, Any]]:
-    """Four figures for each precision."""
+    """Return four figures for each precision."""
     return figures(measured(rounds))
 
 
@@ -45,7 +45,7 @@ def measured(
     precisions: Sequence[str] = PRECISIONS,
     classes: Sequence[str] = tuple(CLASSES),
 ) -> list[dict[str, Any]]:
-    """A line for each tensor that a segment sends. ``rounds``: microbatches."""
+    """Return the deviation of each tensor that a segment sends, in each numeric class. ``rounds``: the number of microbatches."""
     with tempfile.TemporaryDirectory() as folder, FORK_SERVERS.hold():
 
         def run(name: str) -> list[dict[str, Any]]:
@@ -57,7 +57,7 @@ def measured(
 
 
 def figures(lines: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """``lines``: what :func:`measured` gives."""
+    """Compute the benchmark's figures from the deviations that :func:`measured` returns."""
     import numpy as np
 
     draw = np.random.default_rng(0)

@@ -1,4 +1,4 @@
-"""The segments of a network as PNodes compute them, for :mod:`dcnr.devtools.bench.tolerance`."""
+"""Computes a model's segments as PNodes do, for :mod:`dcnr.devtools.bench.tolerance`."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ from dcnr.trust.tolerance import tolerance
 
 ROWS = 4
 Key = tuple[int, int, Direction, int]
-"""Number of parts, microbatch, direction, edge."""
+"""Identifies a sent tensor: (number of pipeline stages, microbatch, direction, edge)."""
 Sent = tuple[Segment, Key, float, Tensor]
-"""With the loss of the microbatch."""
+"""A sent tensor with its segment, its key, and the loss of its microbatch."""
 
 _TENSOR = ".tensor"
 
 
 class Segments:
-    """One step of a network that is divided into two parts, and again into as many as possible."""
+    """Records or recomputes one step of a model that is split into two pipeline stages, and again into as many as possible."""
 
     def __init__(self, model: Any, wider: Any, folder: Path, steps: int, microbatches: int) -> None:
-        """``wider``: what is computed, the same model or one of a higher precision. ``folder``: for what is kept. ``steps``: trained
-        before."""
+        """Prepare the step after ``steps`` steps of training. ``wider``: the model that is computed, ``model`` or one of a higher
+        precision. ``folder`` holds the recorded tensors and states."""
         rows = ROWS * microbatches
         folder.mkdir(exist_ok=True)
         self._folder, self._steps, self._microbatches = folder, steps, microbatches
@@ -49,7 +49,7 @@ class Segments:
         self._states: dict[VNodeId, bytes] = {}
 
     def _of(self, model: Any) -> Network:
-        """As a session computes it."""
+        """Return the model with the rewrites that a training session applies."""
         return reading(rewritten(network_of(model), TRAINING), self._recipe.columns)
 
     def record(self) -> None:
@@ -66,7 +66,7 @@ class Segments:
             (self._folder / name).write_bytes(view(tensor))
 
     def compare(self) -> Iterator[dict[str, Any]]:
-        """For each tensor its difference from the kept one, and the tolerance. ``slope``: how much of the difference is a factor."""
+        """Yield each tensor's deviation from the recorded one, and its tolerance. ``slope``: the part of the deviation that is a scaling."""
         self._states = {
             v: (self._folder / v).read_bytes() for v, info in self._trained.vnodes.items() if info.parameters
         }

@@ -1,9 +1,8 @@
 """``dcnr bench train``: two PNodes of one thread against one process of two threads, on the same model and batch.
 
-It also measures ``torch.distributed.pipelining`` (1F1B over gloo, two processes with one thread), split as in the network's first
-placement. All alternatives run in turn while the others are idle. The first steps of every run are ignored, because they include
-page faults, filling the pipeline, and the first copy of the states that PNodes make for each other (later copies take at most a
-twentieth of the time). There is no clipping and no checkpoint in any of them.
+It also measures ``torch.distributed.pipelining`` (1F1B over gloo, two processes with one thread), split as in DCNR's first placement. All
+alternatives run in turn while the others are idle, without clipping or checkpoints. The first steps of every run are ignored, because they
+include page faults, filling the pipeline, and the first peer snapshot (later ones take at most a twentieth of the time).
 """
 
 from __future__ import annotations
@@ -58,28 +57,28 @@ PIPELINING = "torch.distributed.pipelining, 1F1B over gloo, 2 processes of 1 thr
 
 @dataclass(slots=True)
 class Samples:
-    """Tokens per second of single steps; of the network also compute seconds per step and resident bytes."""
+    """Measurements of one alternative: tokens per second of each step, and for DCNR also compute seconds and resident bytes."""
 
     tokens_per_s: list[float] = field(default_factory=list)
     compute_s: list[list[float]] = field(default_factory=list)
-    """Of each PNode, by session."""
+    """Compute seconds per step, by session and PNode."""
     pnode_bytes: list[list[int]] = field(default_factory=list)
-    """Of each PNode, by step; the last step of a session, whose end takes a checkpoint, is left out."""
+    """Resident bytes, by step and PNode. A session's last step is left out, because it ends with a checkpoint."""
     orchestrator_bytes: list[int] = field(default_factory=list)
-    """By step."""
+    """Resident bytes of the orchestrator after each step."""
     placed: list[Placed] = field(default_factory=list)
-    """By session."""
+    """Placement of each session."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacedStage:
-    """What one PNode computes, in the order in which a microbatch passes."""
+    """The pipeline stage that one PNode computes, as a model of its own."""
 
     pnode: int
     vnodes: int
     definition: Definition
     in_flight: int
-    """Microbatches it has open at once: all of the window on the first stage. The last runs backward as soon as it can."""
+    """Microbatches in flight at this stage: the whole window, except at the last stage, which runs backward as soon as it can."""
 
 
 def measure(rounds: int) -> Iterator[dict[str, Any]]:
@@ -159,9 +158,9 @@ def split(definition: Definition, placed: Placed, peers: Sequence[str]) -> list[
 
 
 def memory(stages: Sequence[PlacedStage], network: Samples, plain_bytes: Sequence[Sequence[int]]) -> dict[str, Any]:
-    """How much more than plain PyTorch the worse PNode has resident, at its peak over the steps of one microbatch count.
+    """Return the figure of the largest excess of a PNode's peak resident memory over plain PyTorch, for one microbatch count.
 
-    Sessions whose placement is not that of ``stages``, the first one's, computed other segments and are left out.
+    Sessions whose placement differs from the first one's, ``stages``, computed other segments and are left out.
     """
     same = [n for n, placed in enumerate(network.placed) if placed.vnodes == network.placed[0].vnodes]
     steps = len(network.pnode_bytes) // len(network.placed)
@@ -181,7 +180,7 @@ def memory(stages: Sequence[PlacedStage], network: Samples, plain_bytes: Sequenc
 
 
 def factors(apart: Samples, together: Samples) -> dict[str, Any]:
-    """What a PNode has resident for weight gradients that are computed apart from backward, at its peak."""
+    """Return the figure of the extra peak memory of a PNode that computes weight gradients separately from the backward pass."""
     peaks = [[max(sizes) for sizes in zip(*samples.pnode_bytes, strict=True)] for samples in (apart, together)]
     value = max(more - less for more, less in zip(*peaks, strict=True))
     return figure(
@@ -261,7 +260,7 @@ def train_once(
     into: Samples,
     weight_gradients: str = "step",
 ) -> None:
-    """One short session; adds the speed of its steps behind the first ones."""
+    """Run one short session, and add the measurements of its steps after the warm-up to ``into``."""
     run = net.train(
         model,
         dataset,
@@ -300,14 +299,14 @@ def compute_seconds(pid: int) -> float:
 
 
 def resident(pid: int) -> int:
-    """Bytes of the process in memory, shared libraries included."""
+    """Return a process's resident set size in bytes, shared libraries included."""
     size: int = psutil.Process(pid).memory_info().rss
     return size
 
 
 @dataclass(frozen=True, slots=True)
 class JsonChild:
-    """A process that answers each JSON line with one."""
+    """Pipes to a child process that answers each JSON line with one JSON line."""
 
     requests: IO[str]
     answers: IO[str]
@@ -346,7 +345,7 @@ def loopback() -> str:
 
 
 def ask(children: Sequence[JsonChild], microbatches: int, **more: object) -> list[Any]:
-    """The same request to all; each one's list of samples."""
+    """Send the same request to all children, and return each one's list of samples."""
     request = {"batch": BATCH, "microbatches": microbatches, "dropped": DROPPED, "measured": MEASURED, **more}
     # One that has ended takes no request, and answers with the end of its output.
     with suppress(BrokenPipeError):

@@ -1,7 +1,7 @@
-"""``dcnr bench trust``: how soon a PNode that lies is put into quarantine, whether anybody else ever is, and what the checks cost.
+"""``dcnr bench trust``: how soon a lying PNode is quarantined, whether an honest one ever is, and what receipts and audits cost.
 
-Liars and false accusations are simulated, so these figures do not depend on this machine. The cost is measured: three local
-networks train the same in turn. One has neither receipts nor audits, one has receipts, and in one every interval is audited.
+Liars and false accusations are simulated, so these figures do not depend on this machine. The cost is measured on three local networks that
+train in turn: one without receipts and audits, one with receipts, and one in which every interval is audited.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ from dcnr.session.recipe import AdamW
 
 SEEDS = 20
 INTERVAL = 5
-"""Steps between two kept states."""
+"""Length of an audit interval, in steps."""
 MICROBATCHES = 2
 STEPS, STEPS_RARE = 20, 100
-"""Of a session with a liar. Some lie rarely or are audited rarely."""
+"""Steps of a session with a liar; more if the liar lies rarely or is audited rarely."""
 LIARS: Mapping[str, tuple[int, ...]] = {"colluding": (0, 1)}
-"""Numbers of the PNodes that lie, if it is not only the first one."""
+"""Indexes of the lying PNodes, for the kinds in which not only the first one lies."""
 CHECKED = 100_000
-"""Results in sessions with faults. `dcnr bench tolerance` checks more of them, without sessions."""
+"""Number of honest results that are audited in sessions with faults. `dcnr bench tolerance` checks more, without sessions."""
 PNODES = 5
 COST_GOAL = 0.05
 
@@ -64,7 +64,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
 
 
 def calm(plan: Scenario, kind: str, trusted: bool) -> Scenario:
-    """A long session on five PNodes without any faults. Operators certify those that do not lie; if ``trusted``, also the liar."""
+    """Return the scenario as a long session on five PNodes without faults. Honest PNodes are trusted; with ``trusted``, the liar too."""
     liars = LIARS.get(kind, (0,))
     return replace(
         plan,
@@ -103,7 +103,7 @@ def calm(plan: Scenario, kind: str, trusted: bool) -> Scenario:
 
 
 def _steps(seed: int, kind: str, trusted: bool) -> tuple[int | None, bool]:
-    """Steps until the first liar was in quarantine, or ``None``, and whether a liar has changed any value: some get no work."""
+    """Return the steps until the first liar was quarantined, or ``None``, and whether a liar changed any value: some get no work."""
     outcome = run_seed(seed, change=partial(calm, kind=kind, trusted=trusted))
     if outcome.violation:
         raise AssertionError(outcome.summary)
@@ -112,7 +112,7 @@ def _steps(seed: int, kind: str, trusted: bool) -> tuple[int | None, bool]:
 
 
 def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[str, Any]:
-    """The calculated number follows from the chance 1-(1-pf)^n to be found in n intervals: p of them are audited, and f contain a lie."""
+    """Return the figure of steps until quarantine. The chance of detection in n intervals is 1-(1-pf)^n: p are audited, f contain a lie."""
     results = list(pool.map(partial(_steps, kind=kind, trusted=trusted), range(SEEDS)))
     samples = [steps for steps, lied in results if lied]
     detected = [steps for steps in samples if steps is not None]
@@ -138,7 +138,7 @@ def _detection(pool: ProcessPoolExecutor, kind: str, *, trusted: bool) -> dict[s
 
 
 def honest_session(seed: int) -> tuple[int, str]:
-    """The number of checked results, and the violation, such as an accusation."""
+    """Simulate a seed without liars. Returns the number of audited results, and the violation if any, such as a false accusation."""
     outcome = run_seed(
         seed,
         change=lambda plan: replace(
@@ -177,25 +177,25 @@ def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
 
 
 class UncheckedNetwork(LocalNetwork):
-    """A community without receipts and audits."""
+    """A local community without receipts and audits."""
 
     main: ClassVar[str] = "dcnr.devtools.bench.unchecked"
 
 
 class AuditedNetwork(LocalNetwork):
-    """A community that audits everything."""
+    """A local community that audits every interval."""
 
     main: ClassVar[str] = "dcnr.devtools.bench.audited"
 
 
 @dataclass(slots=True)
 class ResourceUse:
-    """By all processes of a network, for each session."""
+    """Resources that all processes of a network have used, for each session."""
 
     compute: list[float] = field(default_factory=list)
-    """CPU seconds."""
+    """CPU seconds of each session."""
     sent: list[float] = field(default_factory=list)
-    """Bytes through the loopback interface."""
+    """Bytes that each session sent through the loopback interface."""
 
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 256, "context": 128}
@@ -251,7 +251,7 @@ def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
 
 
 def _cost(name: str, spent: Mapping[str, list[float]], unit: str) -> dict[str, Any]:
-    """Of receipts, and of audits at the rate of proven PNodes, relative to the same training without both."""
+    """Return the figure of the overhead of receipts, and of audits at the rate for proven PNodes, relative to training without both."""
     none, receipts, audits = (median(spent[kind]) for kind in ("none", "receipts", "audits"))
     signing, auditing = (receipts - none) / none, (audits - receipts) / none
     value = signing + LIMITS.audit_floor * auditing

@@ -1,4 +1,4 @@
-"""The processes of a community without receipts and audits, with which ``dcnr bench trust`` compares."""
+"""Entry point for the baseline of ``dcnr bench trust``: the command line, patched to run a community without receipts and audits."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Commands that cause faults on purpose: ``dcnr demo`` and ``dcnr chaos``."""
+"""Commands that inject faults into real processes: ``dcnr demo`` and ``dcnr chaos``."""

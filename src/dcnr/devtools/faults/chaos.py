@@ -1,7 +1,6 @@
-"""``dcnr chaos``: causes real faults in the processes of a running ``dcnr up`` and checks that a session survives them.
+"""``dcnr chaos``: injects real faults into the processes of a running ``dcnr up`` and checks that a session survives them.
 
-:mod:`dcnr.devtools.faults.chaos_plan` draws the faults, :mod:`dcnr.devtools.faults.chaos_run` causes them and watches the session, and
-:mod:`dcnr.devtools.faults.chaos_report` evaluates the result.
+``chaos_plan`` draws the faults, ``chaos_run`` injects them and follows the session, and ``chaos_report`` evaluates the result.
 """
 
 from __future__ import annotations

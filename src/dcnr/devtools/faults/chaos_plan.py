@@ -19,7 +19,7 @@ KINDS = {
 LASTING = ("stop", "partition")
 SHORT_STOP_S = (0.5, 4.0)
 LONG_STOP_S = (6.0, 15.0)
-"""Shortest and longest duration, on both sides of the 5 s after which a silent PNode counts as lost."""
+"""Range of a long stop. Short and long stops lie on either side of the 5 s after which a silent PNode counts as lost."""
 UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
@@ -32,11 +32,11 @@ class PlannedFault:
     victim: int
     """The number of a PNode. The number after the last PNode means the orchestrator that owns the session at the time."""
     lasts_s: float
-    """Duration; 0 for faults that end by themselves."""
+    """Duration of the fault; 0 for faults that end by themselves."""
 
     @property
     def what(self) -> str:
-        """For example ``stop for 6.3 s``."""
+        """Description of the fault for people, such as ``stop for 6.3 s``."""
         return self.kind + (f" for {self.lasts_s:.1f} s" if self.lasts_s else "")
 
     def to_json(self) -> dict[str, Any]:
@@ -65,13 +65,13 @@ def faults(seed: int, *, for_s: float, every_s: float, kinds: Sequence[str], vic
 
 
 def windows(seed: int, *, for_s: float, count: int) -> tuple[float, ...]:
-    """Ascending times. The range that the first commit after each of them ends is verified at the end."""
+    """Draw ascending times, each of which selects a range of steps to verify: the one that ends with the next committed checkpoint."""
     draw = random.Random(~seed).random
     return tuple(sorted(round(for_s * draw(), 2) for _ in range(count)))
 
 
 def parse_duration(option: str, text: str) -> float:
-    """``90``, ``20s``, ``5m``, ``1h``: seconds, more than 0. Raises :class:`UsageError`."""
+    """Parse a positive duration such as ``90``, ``20s``, ``5m`` or ``1h`` into seconds. Raises :class:`UsageError`."""
     match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([smh]?)\s*", text.lower())
     seconds = float(match[1]) * UNITS_S[match[2]] if match else 0.0
     if not seconds > 0:

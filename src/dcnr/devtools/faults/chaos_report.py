@@ -19,7 +19,7 @@ COLUMNS = ("at", "fault", "process", "step", "next step", "regained", "remark")
 
 @dataclass(slots=True, kw_only=True)
 class FaultOutcome:
-    """A fault and what followed. Times in seconds."""
+    """One injected fault and the session's recovery from it: a row of the report. Times are in seconds."""
 
     fault: PlannedFault
     name: str
@@ -64,16 +64,16 @@ class FaultOutcome:
 
 @dataclass(slots=True, kw_only=True)
 class Report:
-    """Takes events and faults with their times, in order, and gives the result."""
+    """Result of a chaos run, built from the session's events and the faults in the order of their times."""
 
     step: int
     """The newest step that is done; at the start, the one that was done before."""
     rows: list[FaultOutcome] = field(default_factory=list)
     lost_steps: list[int] = field(default_factory=list)
-    """Steps without a StepDone."""
+    """Steps that were skipped in the event stream: no ``StepDone`` arrived for them."""
     verdicts: list[RecomputationVerdict] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
-    """Other failures."""
+    """Failures other than lost steps and differing bits, such as a session that ended early."""
     finished: bool = False
 
     def add(self, row: FaultOutcome) -> None:
@@ -81,7 +81,7 @@ class Report:
 
     @property
     def done(self) -> list[FaultOutcome]:
-        """Rows of the faults that were not skipped."""
+        """Outcomes of the faults that were not skipped."""
         return [row for row in self.rows if not row.skipped]
 
     def take(self, now_s: float, event: SessionEvent) -> list[FaultOutcome]:
@@ -138,7 +138,7 @@ class Report:
                 )
 
     def table(self) -> Iterator[tuple[str, ...]]:
-        """Rows of :data:`COLUMNS`."""
+        """Yield the rows of the printed table, with the cells of :data:`COLUMNS`."""
         for row in self.rows:
             lasts = f" {row.fault.lasts_s:.0f} s" if row.fault.lasts_s else ""
             yield (

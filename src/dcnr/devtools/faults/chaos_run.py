@@ -1,4 +1,4 @@
-"""Causes the faults of ``dcnr chaos`` in real processes and watches the session meanwhile."""
+"""Injects the faults of ``dcnr chaos`` into real processes and follows the session meanwhile."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Victim:
     name: str
     pid: int
     started: str | float
-    """See :func:`~dcnr.runtime.process_start.is_start_of`."""
+    """Start time of the process, which tells it from a later one with the same id (:func:`~dcnr.runtime.process_start.is_start_of`)."""
     ready: bool
     home: str
     peer: str
@@ -56,14 +56,11 @@ class Victim:
     parent: int
 
     def process(self) -> psutil.Process | None:
-        """The process, if it is still the recorded one: no other process may ever get a signal.
-
-        Its start time, the `dcnr up` above it and its command line must match.
-        """
+        """Return the process if its start time, parent `dcnr up` and command line match the record: no other may ever get a signal."""
         try:
             process = psutil.Process(self.pid)
             same = is_start_of(self.pid, self.started) and self.parent in (above.pid for above in process.parents()[:2])
-            # One text: a forked process has written it over the words that its server was given.
+            # Compare one string, because a forked process has overwritten the arguments of its fork server.
             command = " ".join(process.cmdline())
         except psutil.Error:
             return None
@@ -127,14 +124,14 @@ class LastingFault:
 
 @dataclass(slots=True, kw_only=True)
 class FaultInjector:
-    """Causes faults, and undoes those that last."""
+    """Injects faults into the processes of a ``dcnr up``, and undoes those that last."""
 
     home: Path
     parent: int
     lasting: list[LastingFault] = field(default_factory=list)
 
     def inject(self, fault: PlannedFault, now_s: float, owner: str = "") -> tuple[Victim, str]:
-        """Returns the victim, and why the fault was skipped (empty if it was not). ``owner``: see :meth:`Processes.victim`."""
+        """Inject a fault. Returns its victim, and why it was skipped (empty if it was not). ``owner``: see :meth:`Processes.victim`."""
         processes = read_processes(self.home, self.parent)
         victim = processes.victim(fault.victim, owner)
         process = victim.process()
@@ -178,8 +175,8 @@ class FaultInjector:
 
 @contextmanager
 def fault_injector(home: Path, parent: int) -> Iterator[FaultInjector]:
-    """Undo all remaining faults when the block ends, however it ends. Raises :class:`Unavailable` if another
-    ``dcnr chaos`` works on this network: neither could tell which fault was its own."""
+    """Yield an injector, and undo its remaining faults however the block ends. Raises :class:`Unavailable` if another ``dcnr chaos`` works
+    on this network: neither could tell which fault was its own."""
     with (home / LOCK).open("a") as file:
         try:
             lock(file.fileno(), home / LOCK)  # The lock ends with this process, however it ends.
@@ -197,7 +194,7 @@ def fault_injector(home: Path, parent: int) -> Iterator[FaultInjector]:
 
 
 class ChaosRun:
-    """Follows the session, causes the faults in time, and collects the ranges to verify."""
+    """Follows the session, injects the faults on schedule, and collects the ranges of steps to verify."""
 
     def __init__(
         self, net: Client, run: Run, injector: FaultInjector, planned: Sequence[PlannedFault], say: Print
@@ -264,7 +261,7 @@ class ChaosRun:
             self._say(f"{now_s:7.1f} s  {victim.name}: {fault.what}, after step {row.done_before}{remark}")
 
     def _handle_event(self) -> None:
-        """Handle the events that arrive within a moment."""
+        """Undo the faults whose time is over, and handle the next event if one arrives within :data:`POLL_S`."""
         for line in self._injector.undo(self._now()):
             self._say(f"{self._now():7.1f} s  {line}")
         match self._events.next(POLL_S):
@@ -299,7 +296,7 @@ class ChaosRun:
         self._events.work(lambda: self._collect(step), self._add)
 
     def _collect(self, step: int | None) -> RecordedSteps:
-        """The range from the commit before that of ``step`` (the newest) to it."""
+        """Collect the steps between the checkpoint of ``step`` (``None`` = the newest) and the checkpoint before it."""
         if step is None:
             commits = [commit.step for commit in self._run.files().commits]
             step = max(commits, default=0)

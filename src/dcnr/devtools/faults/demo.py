@@ -1,7 +1,6 @@
-"""``dcnr demo``: a local network trains a language model and loses a PNode, but no bit. With ``--liar``, see :mod:`dcnr.devtools.faults.demo_liar`.
+"""``dcnr demo``: a local network trains a language model and loses a PNode, but no bit. ``demo_liar`` implements ``--liar``.
 
-:func:`demo` starts everything, :mod:`dcnr.devtools.faults.demo_run` follows the session and kills a PNode halfway, and :func:`summary`
-evaluates the result.
+:func:`demo` starts everything, ``demo_run`` follows the session and kills a PNode halfway, and :func:`summary` evaluates the result.
 """
 
 from __future__ import annotations
@@ -118,7 +117,7 @@ def train(net: Client, network: str, dataset: str, steps: int, seed: int) -> Run
 
 
 def generate_text(net: Client, run: Run, results: DemoResults) -> None:
-    """Generate text with the last commit on the remaining PNodes."""
+    """Generate text from the last checkpoint on the remaining PNodes."""
     from dcnr.devtools.faults.demo_run import PROMPT, SAMPLE_TOKENS, TEMPERATURE, TOP_P
 
     if results.text_early:

@@ -1,7 +1,7 @@
-"""``dcnr demo --liar``: a PNode of a test network gives wrong results, and others catch it.
+"""``dcnr demo --liar``: a PNode of a test network returns wrong results, and audits catch it.
 
-The network is a community of its own: its founder vouches for one PNode, and the others belong to strangers, one of whom lies. The
-first two train. The other two are kept free until the session is placed, so they have time for audits.
+The network is a community of its own with one trusted PNode and three untrusted ones, of which one lies. The liar and the trusted PNode
+train. The other two are drained until the session is placed, so they have time for audits.
 """
 
 from __future__ import annotations
@@ -45,17 +45,17 @@ PRINT_EVERY = 10
 
 @dataclass(slots=True, kw_only=True)
 class Findings:
-    """What has become of the liar. ``numbers`` of the PNodes, by id."""
+    """Audit results of the demo's session, collected from its events. ``numbers``: the displayed number of each PNode, by id."""
 
     numbers: Mapping[str, int]
     auditors: Sequence[str] = ()
-    """Those that proved that it lies."""
+    """PNodes whose audit proved the liar wrong."""
     first_wrong: int = 0
     returned_to: int = 0
     accused: list[str] = field(default_factory=list)
-    """Others that were found to be wrong."""
+    """Honest PNodes that failed an audit."""
     passed: int = 0
-    """Audits of the others."""
+    """Number of audits that passed."""
     finished: bool = False
 
     def name(self, peer: str) -> str:
@@ -66,7 +66,7 @@ class Findings:
         return f"{', '.join(others)} and {last}" if others else last
 
     def lines(self, event: SessionEvent) -> list[str]:
-        """Take an event into account, and tell it."""
+        """Record an event, and return the lines to print for it."""
         match event:
             case StepDone(step=step, loss=loss):
                 return [f"step {step}, loss {loss:.3f}"] if step % PRINT_EVERY == 0 else []
@@ -112,10 +112,10 @@ class Findings:
 
 
 def catch(steps: int, seed: int) -> bool:
-    """Tell the story. Returns ``True`` only if the liar was caught, nobody else was accused, and every bit is that of an honest run."""
+    """Run the demo. Returns ``True`` only if the liar was caught, nobody else was accused, and every bit equals that of an honest run."""
     begun = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="dcnr-demo-") as name:
-        # The founder of this community is nobody else: the key of the user stays out of it.
+        # Use a temporary founder key, so that the user's own key stays out of this community.
         os.environ["XDG_STATE_HOME"] = name
         findings, verdict = _train(Path(name), steps, seed)
     for line in verdict.hashes():
@@ -174,7 +174,7 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVe
 
 
 def _follow(net: Client, run: Run, findings: Findings, free: Sequence[str]) -> None:
-    """Tell the session's events. ``free``: PNodes that get no work before the first placement."""
+    """Print the session's events. ``free``: PNodes that get no work before the first placement."""
     placed = 0
     quarantined = set[str]()
     for event in run:

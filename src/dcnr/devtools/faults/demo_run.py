@@ -1,7 +1,4 @@
-"""The course of the demo: follows the session, kills a PNode halfway, and records the results.
-
-One queue passes events, keys and finished background work to the main thread.
-"""
+"""The main loop of ``dcnr demo``: follows the session, kills a PNode halfway, and records the results."""
 
 from __future__ import annotations
 
@@ -41,18 +38,16 @@ if TYPE_CHECKING:
     from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps
 
 PROMPT = "    def __init__(self"
-"""So little training is enough for a method's body to look like one, but not for a choice of its name."""
+"""Prompt of the demo's samples. So little training is enough for a plausible method body, but not for choosing a method's name."""
 SAMPLE_TOKENS = 48
 TEMPERATURE, TOP_P = 0.65, 0.9
-"""Colder it repeats itself, warmer it invents words."""
+"""Sampling parameters of the demo: with a lower temperature the model repeats itself, with a higher one it invents words."""
 POLL_INTERVAL_S = 1.0
 """How often the display updates the PNodes' colours and memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyPress:
-    """A key was pressed."""
-
     character: str
 
 
@@ -73,11 +68,11 @@ class BackgroundResult:
 
 
 QueueItem = SessionEvent | KeyPress | SessionEnded | BackgroundResult | None
-"""The next item; ``None`` = nothing arrived in time."""
+"""An item of the :class:`EventQueue`; ``None`` = nothing arrived in time."""
 
 
 class EventQueue:
-    """Threads that put news into one queue."""
+    """One queue through which background threads pass session events, key presses and results to the main thread."""
 
     def __init__(self) -> None:
         self._queue: queue.Queue[QueueItem] = queue.Queue()
@@ -120,7 +115,7 @@ class EventQueue:
 
     @contextmanager
     def keys(self) -> Iterator[bool]:
-        """Read keys if there is a terminal. Returns whether there is one."""
+        """Queue key presses during the block if there is a terminal. Yields whether there is one."""
         if not (sys.stdin.isatty() and sys.stdout.isatty()) or os.name != "posix" or not _in_foreground():
             yield False
             return
@@ -142,7 +137,7 @@ class EventQueue:
 
 @dataclass(slots=True, kw_only=True)
 class DemoResults:
-    """The results for the summary."""
+    """Losses, recovery times, generated text and verification result of the demo, for its summary."""
 
     losses: dict[int, float] = field(default_factory=dict)
     validations: list[tuple[int, float]] = field(default_factory=list)
@@ -262,7 +257,7 @@ class DemoRun:
             self._screen.line(self._numbered(line), style)
 
     def _numbered(self, line: str) -> str:
-        """The line with the numbers of PNodes, by which the display calls them, in place of their ids."""
+        """Replace the PNode ids in a line by the numbers that the display shows."""
         for row in self._rows:
             line = re.sub(rf"(PNode )?{row.peer[:8]}[0-9a-f]*", f"PNode {row.number}", line)
         return line

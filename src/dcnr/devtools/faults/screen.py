@@ -45,7 +45,7 @@ class PNodeRow:
 
 
 def summarise(vnodes: Iterable[str]) -> str:
-    """``embedder block_0 (9) head``: the VNodes of a block become one word, in the order of the first VNode."""
+    """Abbreviate a list of VNodes, as in ``embedder block_0 (9) head``: each block becomes one word, at its first VNode's position."""
     counts: dict[str, int] = {}
     for vnode in vnodes:
         numbered = re.match(r"(.*?\d+)[_./-]", vnode)
@@ -86,13 +86,13 @@ class Screen:
             self._live.console.print(escape_controls(text), style=style, markup=False, highlight=False)
 
     def stepped(self) -> None:
-        """Called after each step. The live display updates itself; plain output gets about twenty lines in total."""
+        """Show a finished step. The live display updates itself; plain output gets about twenty lines in total."""
         meter = self._meter
         if self._live is None and (meter.step % self._every == 0 or meter.step in (1, meter.steps)):
             say(f"step {meter.step}/{meter.steps}  {meter.figures()}")
 
     def moved(self) -> None:
-        """Called when the placement has changed: plain output gets the rows once."""
+        """Show a new placement. Plain output prints the PNode rows once."""
         if self._live is None:
             for row in self._rows:
                 say("  " + "  ".join(cell for cell in row.cells() if cell))

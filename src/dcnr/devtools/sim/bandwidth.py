@@ -1,7 +1,7 @@
-"""Simulated lines: objects take the time of their bytes, and share the speeds with which each machine sends and receives.
+"""Simulated bandwidth: concurrent object transfers share each machine's uplink and downlink.
 
 The shares are max-min fair, as those of TCP connections roughly are: no transfer could be faster without slowing down one that is not
-faster than itself. Control messages and rows have latency, but take no share.
+faster than itself. Control messages and dataset examples have latency, but use no bandwidth.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Bandwidth:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class ObjectTransfer:
-    """``then`` hears whether all bytes have arrived."""
+    """One object in transit between two machines. ``then`` is called at its end, with whether all bytes have arrived."""
 
     source: str
     sink: str
@@ -40,7 +40,7 @@ class ObjectTransfer:
 
 
 def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Bytes per second of each transfer. It uses two directions of lines, whose numbers are in ``ups`` and ``downs``."""
+    """Return each transfer's max-min fair rate in bytes per second. ``ups`` and ``downs`` index its uplink and downlink in ``speeds``."""
     shares, free, open = np.zeros(len(ups)), speeds.copy(), np.arange(len(ups))
 
     def by_direction(which: NDArray[np.intp], weights: NDArray[np.float64] | None = None) -> NDArray[Any]:
@@ -60,20 +60,20 @@ def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[
 
 
 class SharedBandwidth:
-    """Those of all machines, by name. Shares are computed anew at most every ``pause_us``, so transfers begin and end up to that late."""
+    """Divides all machines' bandwidth among transfers. Rates are recomputed at most every ``pause_us``, so transfers are up to that late."""
 
     def __init__(self, world: Timeline, pause_us: int) -> None:
         self._world = world
         self._pause_us = pause_us
         self._numbers: dict[str, int] = {}
-        """Of the direction in which a machine sends. It receives in the next one."""
+        """Index of each machine's uplink in ``_speeds``. Its downlink has the next index."""
         self._speeds = np.zeros(0)
         self._running: list[ObjectTransfer] = []
         self._new: list[ObjectTransfer] = []
         self._ups, self._downs = np.zeros(0, np.intp), np.zeros(0, np.intp)
         self._left_bytes, self._shares = np.zeros(0), np.zeros(0)
         self._broken = False
-        """Whether :attr:`_running` has some that were ended."""
+        """Whether :attr:`_running` contains aborted transfers."""
         self._shared_us = -pause_us
         self._due_us: int | None = None
 
@@ -86,7 +86,7 @@ class SharedBandwidth:
         self._share_at(self._world.now_us)
 
     def end(self, transfer: ObjectTransfer) -> None:
-        """Break it off, if it has not ended."""
+        """Abort a transfer, unless it has ended."""
         if not transfer.ended:
             transfer.ended = self._broken = True
             self._share_at(self._world.now_us)
@@ -121,7 +121,7 @@ class SharedBandwidth:
 
 
 class ThrottledDataService(DataService):
-    """A data service whose objects cross lines."""
+    """A simulated data service whose object transfers are limited by bandwidth."""
 
     def __init__(
         self, world: Timeline, store: Store, network: Network, columns: Columns, lines: SharedBandwidth
@@ -129,7 +129,7 @@ class ThrottledDataService(DataService):
         super().__init__(world, store, network, columns, lambda process, session: None)
         self._lines = lines
         self._open: dict[tuple[str, int], ObjectTransfer] = {}
-        """By the process that has asked for it, and the id of the effect."""
+        """Running transfers, by the requesting process and the id of its effect."""
         self.on_carried: Callable[[Process, Process, bytes, int], None] = lambda source, sink, data, size_bytes: None
 
     async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:

@@ -1,7 +1,6 @@
-"""Checks the invariants (see docs/design/simulator.md) at the borders of processes: events, effects, and durable data.
+"""Checks the invariants (see docs/design/simulator.md) at process boundaries: events, effects, and durable data.
 
-:mod:`dcnr.devtools.sim.worker` checks VersionRule and UpdateOnce, :mod:`dcnr.devtools.sim.client` ClientView, and :mod:`dcnr.devtools.sim.tensors`
-the counts of handles.
+The sibling modules ``worker`` (VersionRule, UpdateOnce), ``client`` (ClientView) and ``tensors`` (reference counts) check the others.
 """
 
 from __future__ import annotations
@@ -39,28 +38,27 @@ from dcnr.trust.receipts import Account
 
 OnEntry = Callable[[str, int, str], None]
 _ANSWER_US = 1_000_000
-"""After this time without faults, flows that have ended their work are gone. The others have the rest of the calm to go on."""
+"""Time without faults after which flows whose work has ended are gone. The others must make progress before the run ends."""
 
 
 class WorldChecker:
-    """The checkers of all sessions, and invariants of complete processes. Methods raise :class:`Violation`."""
+    """Checks the invariants that span sessions or processes, and owns the checker of each session. Methods raise :class:`Violation`."""
 
     def __init__(self, world: Timeline, store: Store, liveness: LivenessChecker, oracles: Sequence[Oracle]) -> None:
         self._world = world
         self._liveness = liveness
         self.causes = 0
-        """Number of faults so far that may cost a rollback of each affected session. The loss of an owner is not one, because
-        its hosts continue."""
+        """Number of faults so far that may cost each session one rollback. Losing an owner is not one, because its hosts continue."""
         self._spared: list[tuple[Process, int, float]] = []
-        """Faults that may cost nothing: the PNode, the number of rollbacks that it would cost otherwise, and until when it is affected."""
+        """Faults that are free unless a session needs their PNode: the PNode, the rollbacks that they would cost, and their end time."""
         self.wrong = 0
         """Number of values that differ from those of the undisturbed run."""
         self.wrong_at_end = 0
-        """Those in the last commits of the sessions."""
+        """Number of wrong values in the sessions' last committed checkpoints."""
         self.quarantined: dict[str, int] = {}
         """PNodes in quarantine by name, with the newest step that was opened before it."""
         self.corrections = 0
-        """How often a session returned to an older state because of wrong results, or of results that nobody could check."""
+        """Number of rollbacks caused by results that were wrong or could not be audited."""
         self.recomputed = 0
         """Number of states and tensors that auditors have computed again."""
         self.sessions = [SessionChecker(world, store, self, oracle) for oracle in oracles]
@@ -69,26 +67,26 @@ class WorldChecker:
         self._frames: dict[tuple[str, int, Handle], m.TensorFrame] = {}
         """Received frames that have not been consumed, by (process, life) and handle."""
         self._age: dict[SessionChecker, tuple[float, str]] = {}
-        """Age of a session; that of an older one is smaller."""
+        """Sort key of each session by creation time, oldest first."""
         self._waiting: dict[SessionChecker, tuple[str, int]] = {}
         """Sessions that wait for a placement, with the (process, life) of their owner."""
         self._overtaken: dict[SessionChecker, SessionChecker] = {}
         """Waiting sessions, each with a younger one that waited too and has been placed since."""
         self._waited: dict[bytes, frozenset[SessionChecker]] = {}
-        """By log entry: the sessions that waited when its author decided on it, which may be long before it is durable."""
+        """Sessions that were waiting when each log entry was decided, which may be long before it is durable."""
         self._calm_us = -1
         self._awaited: dict[Flow[object], object] = {}
-        """What flows waited for soon after the end of all sessions and faults."""
+        """The object that each flow was awaiting shortly after all sessions and faults had ended."""
 
     def report_mismatch(self, text: str, invariant: str = "Oracle") -> None:
-        """A value is not that of the undisturbed run, which is a violation unless a PNode misbehaves on purpose."""
+        """Report a value that differs from the oracle's: a violation, unless a PNode misbehaves on purpose."""
         if not self._world.has_liars:
             raise Violation(invariant, text)
         self.wrong += 1
 
     def struck(self, pnode: Process, causes: int, lasts_us: float) -> None:
-        """LiveAndCalm: a fault of a contributor, or of one of two updaters, costs no rollback. It only may if a session comes to depend on
-        the PNode while it is affected."""
+        """Record a PNode's fault for LiveAndCalm. In a contributor, or in one of two updaters, it may cost ``causes`` rollbacks only if a
+        session comes to depend on the PNode while the fault lasts."""
         if causes:
             self._spared.append((pnode, causes, self._world.now_us + lasts_us))
             self._charge()
@@ -101,13 +99,13 @@ class WorldChecker:
         self._spared = [spared for spared in self._spared if spared[0].peer not in needed]
 
     def of(self, session: str) -> SessionChecker:
-        """Those of a session that has a record."""
+        """Return the checker of a session whose record is stored."""
         if session not in self._by_id:
             raise Violation("LogLinear", f"there is no session {session}")
         return self._by_id[session]
 
     def created(self, key: str, data: bytes) -> None:
-        """A create became durable."""
+        """Check a session's record or log entry that has become durable in the store."""
         if key.endswith("/record.json"):
             session, record = SessionId(key.split("/")[1]), Record.from_bytes(data)
             checker = self._by_seed.get(record.recipe.seed)
@@ -127,7 +125,7 @@ class WorldChecker:
     # --- the older first -----------------------------------------------------------------------------------
 
     def _on_waiting(self, process: Process, checker: SessionChecker) -> None:
-        """OlderFirst: of two sessions that wait at one orchestrator, the older one is placed first if both could be."""
+        """Check OlderFirst: of two sessions that wait at one orchestrator, the older one is placed first if both could be."""
         other = self._overtaken.pop(checker, None)
         # The owner remembers a refusal for up to 1.5 times this long, by its own clock and from when it arrives.
         refused_us = self._world.limits.recover_wait_s * 1.6e6
@@ -140,7 +138,7 @@ class WorldChecker:
         self._waiting[checker] = (process.name, process.life)
 
     def _on_waiting_ended(self, checker: SessionChecker, waited: Collection[SessionChecker]) -> None:
-        """The session was placed, has ended, or has a new owner. ``waited``: the sessions that waited when this was decided."""
+        """Record that a session was placed, has ended, or has a new owner. ``waited``: the sessions that waited when this was decided."""
         where = self._waiting.pop(checker, None)
         self._overtaken.pop(checker, None)
         for other, there in self._waiting.items():
@@ -151,7 +149,7 @@ class WorldChecker:
     # --- processes -----------------------------------------------------------------------------------------
 
     def phase(self, session: str, old: Phase, new: Phase) -> None:
-        """PhaseOrder: the phase of a session changes as its table says."""
+        """Check PhaseOrder: a session only makes the phase transitions that the table allows."""
         if not allowed(old, new):
             raise Violation("PhaseOrder", f"session {session} is {new} after {old}")
 
@@ -226,7 +224,7 @@ class WorldChecker:
                 self.of(record.session).on_step_reported(int(json.loads(record.data)["step"]))
 
     def _quarantined(self, peer: str, reason: str) -> None:
-        """Honest: nobody who computes correctly is accused."""
+        """Check Honest: only a PNode that misbehaves is quarantined."""
         accused = next(process for process in self._world.processes if process.peer == peer)
         if not accused.misbehave:
             raise Violation("Honest", f"{accused.name} is in quarantine: {reason}")
@@ -234,7 +232,7 @@ class WorldChecker:
         self.quarantined.setdefault(accused.name, opened)
 
     def _consumed(self, process: Process, task: Forward | Backward) -> None:
-        """FrameFence: every frame that a task consumes was meant for exactly this session's instance of this process."""
+        """Check FrameFence: every frame that a task consumes was addressed to this session, placement and process incarnation."""
         segment = task.segment
         if isinstance(task, Forward):
             if not task.training:
@@ -271,14 +269,14 @@ class WorldChecker:
                 )
 
     def computing(self, process: Process, task: Task) -> None:
-        """A task has finished successfully."""
+        """Record the weight versions that a successful compute task produces."""
         if isinstance(task, Update):
             versions = self._by_seed[task.recipe.seed].versions
             for vnode, _ in task.states:
                 versions[vnode] = max(versions.get(vnode, 0), task.step)
 
     def updated(self, session: SessionId, step: int) -> None:
-        """A process for complete models has updated one."""
+        """Record that a data-parallel worker process has applied the optimizer step ``step``."""
         versions = self.of(session).versions
         for vnode in self.of(session).oracle.kernels.updated:
             versions[vnode] = max(versions.get(vnode, 0), step)
@@ -290,7 +288,7 @@ class WorldChecker:
             )
 
     def calm(self, since_us: int) -> None:
-        """All sessions have ended, and there was no fault since then."""
+        """Record what the flows await, once all sessions have ended and no fault has occurred since ``since_us``."""
         if since_us != self._calm_us and self._world.now_us >= since_us + _ANSWER_US:
             self._calm_us = since_us
             self._awaited = {flow: _awaited_by(flow) for _, flow in self._flows()}
@@ -299,7 +297,7 @@ class WorldChecker:
         return [(p, flow) for p in self._world.live_processes() for flow in getattr(p.machine, "flows", ())]
 
     def stuck_flows(self) -> list[tuple[Process, Any]]:
-        """Flows that still wait for what they waited for when the calm began. The answer may be on its way."""
+        """Return the flows that have made no progress since :meth:`calm` recorded them. Their reply may still be in flight."""
         return [
             (process, flow)
             for process, flow in self._flows()
@@ -307,7 +305,7 @@ class WorldChecker:
         ]
 
     def at_end(self) -> None:
-        """Called after the end of all sessions, when nothing happens any more."""
+        """Run the final checks: the last checkpoints are restorable, and no snapshot, flow or handle has leaked."""
         wrong = self.wrong
         for checker in self.sessions:
             for base in checker.state.commits[-1:]:
@@ -337,14 +335,14 @@ def _fits_instead(older: Recipe, younger: Recipe) -> bool:
 
 
 def _awaited_by(flow: Any) -> object:
-    """What a flow waits for."""
+    """Return the innermost object that a flow is awaiting."""
     while isinstance(flow, Coroutine):
         flow = flow.cr_await  # type: ignore[attr-defined]
     return flow.gi_frame.f_locals["self"]
 
 
 class SessionChecker:
-    """One session's invariants. Methods raise :class:`Violation`."""
+    """Checks the invariants of one session. Methods raise :class:`Violation`."""
 
     def __init__(self, world: Timeline, store: Store, world_checker: WorldChecker, oracle: Oracle) -> None:
         self._world = world
@@ -354,7 +352,7 @@ class SessionChecker:
         self.log: list[Entry] = []
         self.state = SessionState()
         self.session: SessionId | None = None
-        """Since it has a log."""
+        """The session's id; ``None`` until its first log entry is durable."""
         self.manifests: dict[Sha256, CheckpointManifest] = {}
         self.rollbacks = 0
         self._reported_step = 0
@@ -363,16 +361,16 @@ class SessionChecker:
         """The newest step that was begun in the current placement, or its base."""
         self.moves = 0
         self.marks_used = 0
-        """Rollbacks to a state that only PNodes had."""
+        """Number of rollbacks to a peer snapshot, as opposed to a checkpoint in the store."""
         self._no_room = 0
         """Number of tickets that were refused because another session uses the memory. Each costs a placement, but no step."""
         self.refused_us = -math.inf
-        """When a PNode last refused the session. It is not asked again for some time."""
+        """Time at which a PNode last refused a ticket of the session. The owner then backs off from that PNode."""
         self._acquires: dict[int, Entry] = {}
         self._placements: dict[int, SessionState] = {}
         self._accepted_epoch: dict[str, int] = {}
         self.ticket: dict[tuple[str, int], int] = {}
-        """(process, life) to the instance of the newest ticket it acknowledged."""
+        """Placement instance of the newest ticket that each (process, life) has accepted."""
         self._open: dict[tuple[int, int], set[int]] = {}
         self._open_instance = 0
         self._done_before: dict[int, frozenset[int]] = {}
@@ -385,7 +383,7 @@ class SessionChecker:
         """The newest placement whose updaters have published weights, so that microbatches were handed out."""
 
     def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
-        """Whether the loss of a PNode may cost a rollback, while these are affected by faults."""
+        """Whether losing ``peer`` may cost a rollback while the PNodes in ``affected`` have faults."""
         state = self.state
         if not state.data_parallel:
             return True
@@ -397,7 +395,7 @@ class SessionChecker:
     # --- the log and the store -----------------------------------------------------------------------------
 
     def created(self, key: str, data: bytes) -> None:
-        """An entry became durable."""
+        """Check a log entry that has become durable, and apply it to the session state."""
         number = int(key.rsplit("/", 1)[-1])
         if number != len(self.log) + 1:
             raise Violation("LogLinear", f"entry {number} became durable after entry {len(self.log)}")
@@ -433,7 +431,7 @@ class SessionChecker:
                 raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
         if entry.kind is Kind.MOVE:
             self.moves += 1
-            # After a wrong result, steps that were told are computed again.
+            # After a wrong result, steps that were already reported are recomputed.
             if self.state.base.step < self._reported_step and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"Move at {entry.index} withdraws steps after {self.state.base.step}")
         missing = [v for v in self._oracle.network.order if v not in self.state.placement]
@@ -559,7 +557,7 @@ class SessionChecker:
     # --- processes -----------------------------------------------------------------------------------------
 
     def done(self, message: m.Done) -> None:
-        """Called when an orchestrator receives a message."""
+        """Record a ``Done`` report at the orchestrator, and close its microbatch once all segments are done."""
         if message.instance == self._open_instance:
             done = self._open.get((message.step, message.microbatch))
             if done is not None:
@@ -568,7 +566,7 @@ class SessionChecker:
                     del self._open[message.step, message.microbatch]
 
     def on_step_reported(self, step: int) -> None:
-        """Called when a step is reported to a client as done."""
+        """Check ClientView: a step is only reported to a client after all VNodes have applied its update."""
         self._reported_step = max(self._reported_step, step)
         behind = [v for v in self._oracle.kernels.updated if self.versions.get(v, 0) < step]
         if behind:
@@ -634,7 +632,7 @@ class SessionChecker:
                 raise Violation("LiveAndCalm", f"a mark of step {message.step} is taken while there are two updaters")
 
     def _accepted(self, process: Process, answer: m.TicketAnswer) -> None:
-        """CommandFence: an acknowledged epoch is already in the home, and never decreases, also across restarts."""
+        """Check CommandFence: an accepted epoch is already persisted in the PNode's home, and never decreases, even across restarts."""
         highest = self._accepted_epoch.get(process.name, 0)
         if answer.epoch < highest:
             raise Violation("CommandFence", f"epoch {answer.epoch} is accepted after {highest}")
@@ -648,7 +646,7 @@ class SessionChecker:
         self.ticket[process.name, process.life] = answer.instance
 
     def _opened(self, message: m.OpenMicrobatch) -> None:
-        """BoundedConserved: never more open microbatches than the window."""
+        """Check BoundedConserved: no more microbatches are in flight than the window allows."""
         if message.instance != self._open_instance:
             self._open_instance, self._open = message.instance, {}
             placement = {v: str(s.peer) for v, s in self._placements[message.instance].placement.items()}
@@ -665,5 +663,5 @@ class SessionChecker:
 
 
 def _untyped(kind: str, data: Mapping[str, Any]) -> str:
-    """What is wrong with an event of an orchestrator; '' = it has a class, or fits its row of the table."""
+    """Return how an orchestrator's event violates its schema; '' if it has a class or fits its row in ``NOTICES``."""
     return "" if kind in KINDS else NOTICES[kind].problem(data) if kind in NOTICES else "it is not in the table"

@@ -1,4 +1,4 @@
-"""A simulated client: creates a network and a session, follows it across lost connections, and checks the events."""
+"""A simulated training client: registers a model, creates a session, follows it across lost connections, and checks its events."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _TIMEOUT_US = 30_000_000
 
 
 class TrainingClient:
-    """One user. ``ended`` is the kind of the event that ended the session, empty before."""
+    """The client of one simulated session. ``ended`` is the kind of the event that ended the session; empty until then."""
 
     def __init__(
         self,
@@ -32,13 +32,12 @@ class TrainingClient:
         first_orchestrator: int = 0,
         init_from: str = "",
     ) -> None:
-        """``checkers``: those of the session that it will create. ``asked``: the first orchestrator that it uses. ``init_from``: a release
-        with the session's initial weights."""
+        """Create the client of the session that ``checkers`` checks. ``init_from``: a release with the session's initial weights."""
         self._world = world
         self.checkers = checkers
         self._orchestrators = orchestrators
         self._in_use = first_orchestrator
-        """The orchestrator in use. If it does not answer or is not the owner, the next one is used."""
+        """Index of the orchestrator in use. The client moves to the next one if it does not respond or is not the owner."""
         self._definition = definition
         self._nonce = nonce
         self._dataset = dataset
@@ -49,7 +48,7 @@ class TrainingClient:
         self._session = ""
         self.seen = 0
         self.forgotten = 0
-        """Steps up to this one may be missing at the beginning, because the store has lost their losses."""
+        """Last step whose event may be missing at the start of the stream, because the store has lost its loss."""
         self.index = 0
         self.ended = ""
         self.reason = ""
@@ -60,7 +59,7 @@ class TrainingClient:
         self._call(m.CreateNetwork(definition=self._definition), self._network_created)
 
     def control(self, action: str) -> None:
-        """Request ``stop``, ``suspend`` or ``resume`` when the session exists, until there is an answer."""
+        """Send ``stop``, ``suspend`` or ``resume`` once the session exists, and retry until there is a reply."""
         if not self._session:
             self._world.after(_RETRY_US, lambda: self.control(action))
         elif action == "resume" or not self.ended:
@@ -90,7 +89,7 @@ class TrainingClient:
     # --- calls ---------------------------------------------------------------------------------------------
 
     def _call(self, message: Any, then: Callable[[Any], None]) -> None:
-        """Repeat a call until there is an answer other than a temporary refusal."""
+        """Retry a call until its reply is not a transient refusal."""
         world, orchestrator = self._world, self._orchestrator
         settled = [False]
 
@@ -139,7 +138,7 @@ class TrainingClient:
     # --- following -----------------------------------------------------------------------------------------
 
     def _follow(self) -> None:
-        """Open a stream. If it ends without a final event, open another one."""
+        """Open the session's event stream, and reopen it if it ends without a final event."""
         world, orchestrator = self._world, self._orchestrator
         self._stream += 1
         stream = self._stream
@@ -174,7 +173,7 @@ class TrainingClient:
         world.after(self._latency(), arrive)
 
     def _event(self, record: m.EventRecord, order: list[int]) -> None:
-        """ClientView: steps once each and in order with the oracle's loss; indexes durable and ascending."""
+        """Check ClientView: each step arrives once, in order and with the oracle's loss; log indexes are durable and ascending."""
         oracle, mismatch = self._oracle, self._world.checker.report_mismatch
         event = parse(record.kind, record.data)
         self.events.append(record.kind)

@@ -1,5 +1,5 @@
-"""The simulated processes as a community: its orchestrators sign epochs, PNodes obey no others, and all find each other by gossip. Signatures are hashes, which is
-fast and enough where nobody forges them."""
+"""Turns the simulated processes into a community: orchestrators sign epochs, PNodes obey no others, and all discover each other by gossip.
+Signatures are hashes, which is fast and suffices where nobody forges them."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ class Signer:
 
 
 ORCHESTRATORS = Signer(b"o" * 32)
-"""The key of all orchestrators."""
+"""Signing key that all orchestrators share."""
 OPERATORS = tuple(Signer(bytes([number]) * 32) for number in range(8))
-"""Each certifies one PNode."""
+"""Signing keys of the operators, each of which certifies one PNode."""
 
 
 def _signature(key: bytes, data: bytes) -> bytes:
@@ -54,7 +54,7 @@ CHARTER = Charter(
 
 
 def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
-    """Objects of the store by which each of these PNodes has another trusted operator."""
+    """Return store objects with a certificate for each of these PNodes, each from a different operator."""
     objects = {}
     for number, (peer, operator) in enumerate(zip(peers, OPERATORS, strict=False), start=1):
         certificate = OperatorCertificate(community=id_of(CHARTER), subject=peer, serial=1, until_unix_s=NUMBER_MOST)
@@ -65,12 +65,12 @@ def certificates(peers: Iterable[PeerId]) -> dict[str, bytes]:
 
 
 def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
-    """Objects of the store with the keys of PNodes, as if they had joined."""
+    """Return store objects with the keys of these PNodes, as if they had joined."""
     return {member_key(peer): f"{signer_of(peer).key.hex()} ".encode() for peer in peers}
 
 
 def member(start: StartArguments) -> dict[str, Any]:
-    """What makes a PNode a member."""
+    """Return the constructor arguments that make a PNode a member of the community."""
     return _member(start, "pnode", signer_of(start.peer))
 
 

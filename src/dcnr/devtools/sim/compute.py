@@ -1,8 +1,7 @@
-"""Replaces arithmetic by hash chains. The digests depend on everything on which the real kernels depend.
+"""Replaces arithmetic by hash chains: a digest stands for a tensor's bits, and depends on everything on which the real kernels depend.
 
-A digest represents the bits of a tensor. There is one formula per VNode and none per segment, so that digests do not depend
-on the split of the network. :class:`HashKernels` has these formulas. The simulated worker uses them task by task, and the
-:class:`Oracle` in one loop.
+:class:`HashKernels` has one formula per VNode and none per segment, so that digests do not depend on how the model is partitioned. The
+simulated worker applies the formulas task by task, and the :class:`Oracle` in one loop.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from dcnr.session.rows import microbatch_rows
 
 Digest = str
 NAN = "~"
-"""The first character of digests of tensors with NaN, and of nothing else."""
+"""Prefix that marks the digest of a tensor with NaN, and no other digest."""
 
 
 def digest(*parts: object) -> Digest:
-    """32 hexadecimal characters that depend on every part and on their order. What is computed from NaN is NaN."""
+    """Hash the parts, in order, to 32 hexadecimal characters. NaN propagates from any part to the result."""
     text = "\x1f".join(map(str, parts))
     hexdigest = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
     return NAN + hexdigest[1:] if NAN in text else hexdigest
 
 
 def total(parts: Sequence[Digest]) -> Digest:
-    """A sum that is neither associative nor commutative, so that it depends on the order."""
+    """Sum digests in a way that is neither associative nor commutative, so that any change of order shows."""
     total = parts[0]
     for part in parts[1:]:
         total = digest("sum", total, part)
@@ -42,7 +41,7 @@ def total(parts: Sequence[Digest]) -> Digest:
 
 
 def spread(value: Digest, exponent: float) -> float:
-    """A float between 10**-exponent and 10**exponent, so that the order of a float sum shows in its last bits."""
+    """Map a digest to a float between 10**-exponent and 10**exponent, so that the order of a float sum shows in its last bits."""
     if NAN in value:
         return math.nan
     share = int(value[:12], 16) / 16**12
@@ -50,7 +49,7 @@ def spread(value: Digest, exponent: float) -> float:
 
 
 def rows_digest(dataset: DatasetId, split: str, rows: Sequence[int], column: str) -> Digest:
-    """A column of rows of the dataset. It is as long as a sha256, since receipts name it."""
+    """Return the digest of one dataset column for some examples. It is as long as a sha256, since receipts contain it."""
     return 2 * digest("rows", dataset, split, column, *rows)
 
 
@@ -62,21 +61,21 @@ class State:
     weights: Digest
     version: int
     earlier: Digest = ""
-    """With a delay, the weights that the next step reads."""
+    """The one-step-old weights that the next step reads with ``--delay 1``."""
     sums: dict[VNodeId, tuple[int, list[Digest]]] = field(default_factory=dict)
-    """Per use: the step, and one digest per microbatch in the order added."""
+    """Gradient sums by the VNode that uses the weights: the step, and one digest per microbatch in the order added."""
     oracle: Oracle | None = field(default=None, repr=False, compare=False)
-    """Its session's, while a worker holds it."""
+    """Oracle of the session that the state belongs to, while a worker holds it."""
 
     def to_bytes(self) -> bytes:
-        """The state object: tensors only, so two VNodes of equal weights have equal bytes."""
+        """Serialize the state. Like a real state object it omits the VNode's name, so equal weights give equal bytes."""
         return json_bytes(
             {"weights": self.weights, "version": self.version} | ({"earlier": self.earlier} if self.earlier else {})
         )
 
 
 class HashKernels:
-    """The formulas of one network."""
+    """Hash formulas that stand in for the forward, backward and optimizer kernels of one model."""
 
     def __init__(self, network: Network, seed: int) -> None:
         self.network = network
@@ -94,7 +93,7 @@ class HashKernels:
         )
 
     def holders(self, info: VNodeInfo) -> list[VNodeId]:
-        """States whose gradient sums a VNode's backward adds to: its own and the one it is tied to."""
+        """Return the VNodes whose gradient sums this VNode's backward pass adds to: itself and the one it is tied to."""
         return [
             holder
             for holder in (info.node.id, info.tied_to)
@@ -102,7 +101,7 @@ class HashKernels:
         ]
 
     def initial(self, vnode: VNodeId) -> Digest:
-        """Constant initialisations are equal for equal shapes: two VNodes may share a state object."""
+        """Return a VNode's initial weights. Constant initializations are equal for equal shapes, so two VNodes may share a state object."""
         parameters = self.network.vnodes[vnode].parameters
         shapes = [(p.name, p.shape, p.init) for p in parameters]
         if all(p.init != "normal" for p in parameters):
@@ -151,7 +150,7 @@ class HashKernels:
         return None if all(s == "0" for s in slots) else digest("incoming", *slots)
 
     def gradient(self, holder: VNodeId, sums: Mapping[VNodeId, Sequence[Digest]]) -> Digest:
-        """Microbatches per use, then the uses in the order of ``nodes``."""
+        """Sum the gradient of ``holder``'s weights: over microbatches for each use, then over the uses in the order of ``nodes``."""
         return total([total(sums[use]) for use in self.uses[holder]])
 
     def grad_square(self, gradient: Digest) -> float:
@@ -163,7 +162,7 @@ class HashKernels:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetInfo:
-    """The properties of a dataset that sessions of a simulation use."""
+    """Id and number of training examples of the simulated dataset."""
 
     dataset: DatasetId
     rows_train: int
@@ -171,27 +170,27 @@ class DatasetInfo:
 
 @dataclass(slots=True)
 class _ForwardPass:
-    """A forward pass of the whole network."""
+    """Results of a forward pass through the whole model."""
 
     edges: dict[int, Digest] = field(default_factory=dict)
     seen: dict[VNodeId, tuple[Digest, Digest]] = field(default_factory=dict)
-    """Per VNode the weights that it read and what its backward keeps."""
+    """Weights that each VNode read, and the activations that it saved for the backward pass."""
     losses: dict[VNodeId, float] = field(default_factory=dict)
     outputs: dict[VNodeId, Digest] = field(default_factory=dict)
-    """Of the costs."""
+    """Output digests of the loss VNodes."""
 
 
 class Oracle:
-    """Computes the complete run without processes or failures. Steps are computed when they are first needed."""
+    """The reference run: computes a session's expected values in one loop, without processes or faults. Steps are computed lazily."""
 
     def __init__(self, network: Network, recipe: Recipe, rows: DatasetInfo) -> None:
         self.network, self.recipe, self.rows = reading(network, recipe.columns), recipe, rows
         self.kernels = HashKernels(self.network, recipe.seed)
         self.states: list[dict[VNodeId, Digest]] = [{v: self.kernels.initial(v) for v in self.kernels.stateful}]
         self.tensors: dict[tuple[int, Direction, int, int], Digest] = {}
-        """(edge, direction, step, microbatch) to the digest of the tensor."""
+        """Expected digest of each tensor, by (edge, direction, step, microbatch)."""
         self.losses: dict[tuple[VNodeId, int, int], float] = {}
-        """(cost VNode, step, microbatch)."""
+        """Expected losses, by (loss VNode, step, microbatch)."""
         self.grad_squares: dict[tuple[VNodeId, int], float] = {}
         self.scales: dict[int, float] = {}
 
@@ -211,7 +210,7 @@ class Oracle:
         return step if vnode in self.kernels.updated else 0
 
     def loss(self, step: int) -> float:
-        """Of the whole step, as clients are told it."""
+        """Return the loss of a whole step, as reported to clients."""
         self.state(step)
         costs = self.network.definition.costs
         losses = [
@@ -249,8 +248,7 @@ class Oracle:
     def computed(
         self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest]
     ) -> tuple[tuple[float, ...], dict[str, Digest], tuple[Digest, ...]]:
-        """What one process computes of a microbatch: the loss of each cost, the gradient of each use of a weight, and the columns that it
-        has read."""
+        """Compute a microbatch as a contributor does. Returns its losses, the gradient of each use of a weight, and the columns read."""
         sums: dict[VNodeId, list[Digest]] = {}
         rows, losses, _ = self._pass(step, microbatch, weights, sums)
         definition = self.network.definition
@@ -264,7 +262,7 @@ class Oracle:
         )
 
     def evaluation(self, step: int, rows: int) -> tuple[float, tuple[float, ...]]:
-        """Validation loss and accuracies of the state after ``step`` over the first ``rows`` rows of the split."""
+        """Return the validation loss and accuracies after ``step``, over the first ``rows`` examples of the split."""
         weights, size = self.state(step), self.recipe.rows
         batches = [
             self._forward(weights, "validation", range(first, min(first + size, rows)), number, 0)
@@ -316,8 +314,7 @@ class Oracle:
     def _pass(
         self, step: int, microbatch: int, weights: Mapping[VNodeId, Digest], sums: dict[VNodeId, list[Digest]]
     ) -> tuple[tuple[int, ...], dict[VNodeId, float], dict[tuple[int, Direction], Digest]]:
-        """Forward and backward: the rows of the microbatch, its losses, and the tensor of each edge in each direction. Gradients are added
-        to ``sums``."""
+        """Run a microbatch forward and backward, adding gradients to ``sums``. Returns its examples, losses, and the tensors on all edges."""
         network, recipe, kernels = self.network, self.recipe, self.kernels
         rows = microbatch_rows(
             step=step,

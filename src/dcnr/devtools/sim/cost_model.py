@@ -1,5 +1,7 @@
-"""A simulated process for complete models that computes nothing: it knows how long each of ``dcnr.pnode.data_parallel.tasks`` takes, and how large its
-objects are. An object is a line of text that says what it stands for, and begins with its kind."""
+"""A data-parallel worker process that computes nothing, but knows the duration of each task and the size of each object.
+
+An object is a line of text that begins with its kind and says what it stands for.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ from dcnr.pnode.data_parallel import tasks as t
 from dcnr.session.recipe import Recipe
 
 SUM, UPDATE, WEIGHTS, STATE = "sum", "update", "weights", "state"
-"""The kinds of objects."""
+"""Kinds of simulated objects: a gradient sum, a weight update, full weights, and a VNode's state."""
 
 
 def kind_of(data: bytes) -> str:
@@ -30,7 +32,7 @@ def _version(step: int) -> str:
 
 
 class CostModel:
-    """What all processes of a session have in common."""
+    """Compute costs and object sizes of one session, shared by all its simulated workers."""
 
     def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts) -> None:
         self.costs = costs
@@ -41,14 +43,14 @@ class CostModel:
         self.losses = (1.0,) * len(definition.costs)
         self.weights_bytes = (1 + recipe.delay) * sum(info.parameter_bytes for info in network.vnodes.values())
         self.state_bytes: dict[VNodeId, int] = {}
-        """Weights and optimizer, and with a delay the weights before the newest update."""
+        """Size of each VNode's state: weights, optimizer state, and with a delay the weights before the newest update."""
         for vnode, info in network.vnodes.items():
             need = memory(network, [vnode], rows=recipe.rows, window=1, training=True, optimizer=recipe.optimizer.kind)
             self.state_bytes[vnode] = need.snapshot + recipe.delay * info.parameter_bytes
 
 
 class CostModelExecutor:
-    """One per process life."""
+    """Executor of data-parallel tasks that only tracks which microbatches and objects exist. Each start of a process has its own."""
 
     def __init__(self, process: Process, sizes: CostModel) -> None:
         self._process = process
@@ -83,7 +85,7 @@ class CostModelExecutor:
         return gflop / self._process.capabilities.gflops
 
     def execute(self, task: Any) -> Any:
-        """Raises :class:`KernelError` if the real process would fail."""
+        """Run a task. Raises :class:`KernelError` if the real process would fail."""
         costs = self._model.costs
         match task:
             case t.Open(session=session, step=step, weights=weights):

@@ -1,7 +1,7 @@
-"""The simulated process for complete models: runs ``dcnr.pnode.data_parallel.tasks`` with hash chains, and compares with the oracle.
+"""The simulated data-parallel worker process: runs ``dcnr.pnode.data_parallel.tasks`` with hash chains, and compares with the oracle.
 
-A sum has the digest of each gradient in it, so that sums can be added in any order, like whole numbers. Slices share the digests among
-them, and each says which one it is.
+A gradient sum lists the digest of each gradient in it, so that sums can be added in any order, like quantized gradients. Shards ("slices"
+in the tasks) divide the digests among them, and each carries its index.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from dcnr.session.shards import SHARDS_MOST
 
 Home = dict[tuple[SessionId, Sha256], bytes]
 Gradients = dict[int, Mapping[str, Digest]]
-"""By microbatch, of each use of a weight."""
+"""Gradient digests by microbatch, then by the VNode that uses a weight."""
 _EARLIER: Final = "earlier "
 _NAME: Final = "slice {2} of {3} of the {0} of step {1}"
 
@@ -38,12 +38,12 @@ class _StepGradients:
     credited: set[int] = field(default_factory=set)
     sum: Gradients = field(default_factory=dict)
     gathered: list[Gradients] = field(default_factory=list)
-    """By slice."""
+    """Gradients that the updater has gathered, by shard."""
     added: set[t.AddSum] = field(default_factory=set)
 
 
 class ModelExecutor:
-    """One per process life. It has one session at a time."""
+    """Simulated executor of data-parallel tasks. Each start of a process has its own, with one session at a time."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class ModelExecutor:
         all_honest: bool = True,
         misbehave: str = "",
     ) -> None:
-        """``misbehave``: how it lies (:data:`dcnr.pnode.audit.misbehaving.KINDS`)."""
+        """Create an executor that lies as ``misbehave`` says (:data:`dcnr.pnode.audit.misbehaving.KINDS`); '' = honest."""
         self._all_honest, self._misbehave = all_honest, misbehave
         self._table = table
         self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
@@ -68,10 +68,10 @@ class ModelExecutor:
         self.step = 0
         self._weights: dict[VNodeId, Digest] = {}
         self._steps: dict[int, _StepGradients] = {}
-        """Those for which the weights are here."""
+        """State of each step whose forward weights are loaded."""
 
     def execute(self, task: Any) -> Any:
-        """Raises :class:`KernelError` if the real process would fail, and :class:`Violation` for a violated invariant."""
+        """Run a task. Raises :class:`KernelError` if the real process would fail, and :class:`Violation` for a violated invariant."""
         match task:
             case t.Open():
                 return self._open(task)
@@ -119,7 +119,7 @@ class ModelExecutor:
     # --- objects --------------------------------------------------------------------------------------------
 
     def _write(self, name: tuple[str, int, int, int], content: Any) -> t.Written:
-        """``name``: the kind, the step, the slice, and the number of slices."""
+        """Write a shard to the PNode's home. ``name`` is (kind, step, shard index, number of shards)."""
         assert 0 <= name[2] < name[3] <= SHARDS_MOST, name
         data = json_bytes({"name": name, "content": content})
         sha256 = Sha256(hashlib.sha256(data).hexdigest())
@@ -175,7 +175,7 @@ class ModelExecutor:
         return t.Opened(columns=tuple(columns), version=_version(self.step, self._weights), earlier=read, seconds=0.0)
 
     def _earlier(self) -> Mapping[VNodeId, Digest]:
-        """Without a delay, there are none."""
+        """Return the one-step-old weights that the next step reads; empty without a delay."""
         return self._steps[self.step + 1].weights if len(self._steps) > 1 else {}
 
     def _advance_to(self, oracle: Oracle, step: int) -> None:

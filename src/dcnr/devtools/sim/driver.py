@@ -1,5 +1,4 @@
-"""What every simulated world does for its state machines: it starts and ends their processes, keeps their timers, and performs the effects
-of :mod:`dcnr.machine` that compute nothing."""
+"""The simulated driver that all worlds share: process lifecycle, timers, and the effects of :mod:`dcnr.machine` that compute nothing."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ Planner = Callable[[Any], Any]
 
 
 class Driver(Timeline):
-    """See the module's docstring."""
+    """Base class of simulated worlds: starts and stops processes, arms their timers, and performs their network, store and disk effects."""
 
     data: DataService
 
@@ -48,7 +47,7 @@ class Driver(Timeline):
     # --- lives ---------------------------------------------------------------------------------------------
 
     def start(self, process: Process) -> None:
-        """A new life: the boot counter is fsynced before anything else, so it always grows."""
+        """Start or restart a process. The boot counter is fsynced before anything else, so it always grows."""
         assert process.machine is None
         process.boot += 1
         process.life += 1
@@ -81,10 +80,10 @@ class Driver(Timeline):
 
     @abstractmethod
     def _equip(self, process: Process) -> None:
-        """Give a new life what it computes with."""
+        """Create the executors of a process that has just started."""
 
     def stop(self, process: Process, reason: str, slow: bool = False, flush: bool = False) -> None:
-        """End the life, by a kill or by ``Exit``. Everything that is not durable is lost."""
+        """Stop a process, by a kill or by ``Exit``. Everything that is not durable is lost."""
         if process.machine is None:
             return
         process.machine = None
@@ -103,7 +102,7 @@ class Driver(Timeline):
 
     @abstractmethod
     def _died(self, process: Process, slow: bool) -> None:
-        """End what else the life had begun."""
+        """Abort any other work that the stopped process had in progress."""
 
     def _arm(self, process: Process) -> None:
         deadline = process.machine.deadline()
@@ -171,7 +170,7 @@ class Driver(Timeline):
                 self.after(1, lambda: self.deliver(process, _scanned(process)), process)
             case e.Admit(session=session, token=token):
                 before = process.admitted.pop(session, ())
-                if token:  # Like the real shelf, also accept the previous token.
+                if token:  # Like the real snapshot store, also accept the previous token.
                     process.admitted[session] = (*(t for t in before if t != token), token)[-2:]
             case e.StoreCreate() | e.StoreGet() | e.StoreList() | e.StoreCheck() | e.StoreCopy() | e.StoreWeights():
                 self._store_effects.perform(process, effect)
@@ -225,7 +224,7 @@ class Driver(Timeline):
 
 
 def _scanned(process: Process) -> e.HomeScanned:
-    """What the home of a PNode holds. Simulated homes cache nothing, and their files never get old."""
+    """Report the sessions that have files in a PNode's home. Simulated homes cache nothing, and their files never age."""
     names = {session for session, _ in (*process.snapshots, *process.guarded)}
     names.update(session for session, steps in process.retained.items() if steps)
     problem = "the disk of its home folder is full" if process.full else ""

@@ -1,7 +1,4 @@
-"""Causes the faults of a scenario.
-
-A fault waits until a step is opened, until the log has some entry, or for a time. So faults also hit recoveries.
-"""
+"""Injects a scenario's faults. Each is triggered by an opened step, a log entry or a time, so faults also hit recoveries."""
 
 from __future__ import annotations
 
@@ -21,13 +18,13 @@ from dcnr.protocol.messages import DrainNode, OpenMicrobatch, Work
 from dcnr.session.log import Kind, object_key
 
 NOTICED_US = 15_000_000
-"""An owner that is there knows of the loss of a PNode after this time."""
+"""Time within which a running owner detects the loss of a PNode."""
 SLOW = 16
-"""A PNode that is slow for a time needs so many times as long."""
+"""Factor by which the fault ``slow`` stretches a PNode's compute times."""
 
 
 class Faults:
-    """Schedules a scenario's faults in a world and causes them."""
+    """Schedules a scenario's faults in a world and injects them."""
 
     def __init__(
         self,
@@ -44,11 +41,11 @@ class Faults:
         self._scenario = scenario
         self._waiting: dict[tuple[str, int], list[ScenarioFault]] = {}
         self.last_us = 0
-        """When the last fault ended."""
+        """Time at which the last fault ends."""
         self.struck: list[str] = []
         self.resume_due: list[TrainingClient] = []
         self.late = {pnodes[fault.first % len(pnodes)] for fault in scenario.faults if fault.kind == "join"}
-        """PNodes that a fault starts."""
+        """PNodes that join late, started by the fault ``join``."""
         self._opened = 0
         for fault in scenario.faults:
             if fault.trigger == "time":
@@ -58,12 +55,12 @@ class Faults:
         for time_us in scenario.breaks_us:
             world.at_us(time_us, self._break_random_link)
         self._entries: Counter[tuple[str, str]] = Counter()
-        """By session and kind."""
+        """Number of durable log entries, by session and kind."""
         world.on_effect = self._effect
         world.on_entry = self._entry
 
     def token(self, number: int) -> None:
-        """Users have got so many tokens of answers."""
+        """Trigger the faults that wait until the inference clients have received ``number`` tokens in total."""
         self._trigger("token", number)
 
     def _effect(self, process: Process, effect: Effect) -> None:
@@ -87,7 +84,7 @@ class Faults:
         return lambda: self._inject(fault)
 
     def _ends_in(self, after_us: int, *, disturbs: bool = True) -> None:
-        """``trouble``: time until which nothing is checked."""
+        """Record that a fault ends after ``after_us``. ``disturbs``: suspend the liveness checks until then."""
         self.last_us = max(self.last_us, self._world.now_us + after_us)
         if disturbs:
             self._world.liveness.disturb(after_us)
@@ -190,7 +187,7 @@ class Faults:
             world.checker.causes += causes
 
     def _updater(self, fault: ScenarioFault) -> Process | None:
-        """A host of the session, or its twin."""
+        """Pick an updater of the session, the first or the second; ``None`` if it is not placed."""
         state = self._checkers(fault).state
         peers = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
         candidates = [pnode for pnode in self._pnodes if pnode.peer in peers]
@@ -200,20 +197,20 @@ class Faults:
         pnode.speed *= SLOW if on else 1 / SLOW
 
     def _pick_orchestrator(self, fault: ScenarioFault) -> Process:
-        """An orchestrator, usually the owner."""
+        """Pick the orchestrator that a fault hits, usually the session's owner."""
         owner = self._checkers(fault).state.owner
         owning = [p for p in self._orchestrators if owner is not None and p.peer == owner.peer]
         return owning[0] if owning and fault.second % 4 else self._orchestrators[fault.first % len(self._orchestrators)]
 
     def _checkers(self, fault: ScenarioFault) -> SessionChecker:
-        """Of the session that it is about."""
+        """Return the checker of the session that the fault targets."""
         return self._clients[fault.first % len(self._clients)].checkers
 
     def _all_sessions_ended(self) -> bool:
         return all(client.ended for client in self._clients)
 
     def _links_break(self) -> bool:
-        """Whether links may break: not while a process is paused, because then it cannot reconnect in time."""
+        """Whether the scenario breaks links. A paused process then cannot reconnect in time, so its pause may cost a rollback."""
         return bool(self._scenario.breaks_us) or any(
             f.kind in ("break", "cut_orchestrator") for f in self._scenario.faults
         )
@@ -229,7 +226,8 @@ class Faults:
     def _temporary(
         self, fault: ScenarioFault, switch: Callable[[bool], None], begins: str, ends: str, *, more_us: int = 0
     ) -> None:
-        """``switch`` is called with ``True``, and with ``False`` when the fault ends. ``more_us``: until its effects are over."""
+        """Inject a temporary fault: call ``switch(True)`` now and ``switch(False)`` at its end. ``more_us``: how long its effects outlast
+        it."""
 
         def end() -> None:
             self._world.line(None, ends)
@@ -255,7 +253,7 @@ class Faults:
         return 1
 
     def _kill_replica(self, fault: ScenarioFault) -> int:
-        """Kill a PNode that answers questions, or only its process that does."""
+        """Kill a PNode with running inference requests, or only its serving process. Returns the rollbacks that this may cost."""
         candidates = [(pnode, serving) for pnode in self._pnodes for serving in pnode.servings.values() if serving.open]
         if not candidates:
             return 0

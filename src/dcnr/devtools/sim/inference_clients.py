@@ -1,4 +1,4 @@
-"""Simulated users who ask a model for text, with the client library as it is, while releases are promoted."""
+"""Simulated clients that send inference requests through the real client library while releases are promoted."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from dcnr.machine import RequestGone
 from dcnr.protocol import messages as m
 
 _ARRIVALS_US = 5_000_000
-"""Questions come within this time, and another release is promoted."""
+"""Time within which all requests arrive, and the longest wait before each promotion of a release."""
 
 
 class _Connection:
-    """To an orchestrator and its data service. Implements what the client library needs of both."""
+    """Simulated connection to an orchestrator and its data service, with the methods that the client library uses."""
 
     def __init__(self, world: World, process: Process) -> None:
         self._world, self._process = world, process
@@ -76,8 +76,8 @@ async def _travel(world: World, process: Process) -> None:
 
 
 class InferenceClients:
-    """See the module's docstring. ``client``: the class :class:`~dcnr.client.requests.Requests`. ``on_token`` is called with the number of
-    tokens that all of them have got."""
+    """Sends ``count`` concurrent inference requests and checks their responses. ``client``: the class
+    :class:`~dcnr.client.requests.Requests`. ``on_token`` is called with the total number of tokens received."""
 
     def __init__(
         self, world: World, client: Any, orchestrators: Sequence[Process], count: int, on_token: Callable[[int], None]
@@ -87,12 +87,12 @@ class InferenceClients:
         self._loop = VirtualLoop(world)
         self._tokens = 0
         self.open = dict.fromkeys(range(count))
-        """Questions without a complete answer."""
+        """Indexes of the requests whose response is not complete."""
         if count:
             self._loop.start(self._work())
 
     def end(self) -> None:
-        """They lose interest."""
+        """Cancel all requests that are still running."""
         self._loop.end()
 
     async def _work(self) -> None:
@@ -124,7 +124,7 @@ class InferenceClients:
                     await asyncio.sleep(1.0)
 
     async def _ask(self, inference: Any, number: int, draw: random.Random) -> None:
-        """Answers: every question gets a complete answer, with the tokens of the undisturbed model."""
+        """Send one request and check the invariant Answers: its response is complete, and has the tokens of an undisturbed replica."""
         await asyncio.sleep(draw.uniform(0, _ARRIVALS_US / 1e6))
         seed, length = draw.getrandbits(16), draw.randint(1, 20)
         text = [draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6))]

@@ -1,4 +1,4 @@
-"""Checks what must happen without faults: leaving hosts hand over their VNodes or learn why not, and marks are completed.
+"""Liveness checks: leaving hosts hand over their VNodes or learn why not, and peer snapshots ("marks" in the invariants) complete.
 
 During a fault nothing is checked, and delays are counted from its end.
 """
@@ -18,34 +18,33 @@ from dcnr.session.log import Entry, Kind
 from dcnr.session.recipe import Recipe
 
 MOVE_STEPS = 8
-"""Steps that may be opened before a move: while a placement is computed, during a current mark or commit, and the step whose
-state is kept. Half of them may come after all that were open at once, if these are many."""
+"""Steps that may be opened before a move: while a placement is computed, during a running peer snapshot or commit, and the step whose state
+is kept. If many steps are open at once, half of this number may follow them."""
 HELD_STEPS = 3
-"""Largest number of steps whose states a PNode keeps for others: the newest mark, one in progress, and one whose end it has not
-learned yet."""
+"""Most steps whose states a replica holder may keep: the newest peer snapshot, one in progress, and one whose end it has not learned yet."""
 HELD_FOR_AUDITS = 4
-"""Further ones in a community: those from which audits start, before intervals that are not settled."""
+"""Additional steps that a replica holder may keep in a community: the base states of intervals whose audits are not settled."""
 
 
 @dataclass(slots=True)
 class _PeerSnapshots:
-    """The marks of a session since the last change of its owner or placement."""
+    """Progress of a session's peer snapshots since its owner or placement last changed."""
 
     recipe: Recipe
     began_us: float = math.inf
-    """When its first step was opened."""
+    """Time at which the first step after the change was opened."""
     requested_us: int | None = None
-    """When the mark in progress was requested."""
+    """Time at which the running peer snapshot was requested."""
     requested_step: int = 0
     step: int = 0
-    """The newest step for which a mark was requested, or should have been."""
+    """Newest step for which a peer snapshot was requested, or should have been."""
     requested: bool = False
-    """Whether a mark was requested, with any result."""
+    """Whether any peer snapshot was requested, whatever its result."""
 
 
 class LivenessChecker:
-    """See the module's docstring. ``patience_us``: allowed delay of a mark; 0 = not checked. ``move_us``: allowed delay of a
-    move, if :data:`MOVE_STEPS` were opened meanwhile."""
+    """Checks the invariants Leaver, MarksWhole and ShelfBounded. ``patience_us``: allowed delay of a peer snapshot; 0 = not checked.
+    ``move_us``: allowed delay of a move, if :data:`MOVE_STEPS` steps were opened meanwhile."""
 
     def __init__(self, world: Timeline, patience_us: int, move_us: int, community: bool) -> None:
         self._world = world
@@ -55,15 +54,15 @@ class LivenessChecker:
         self.disturbed_until_us = 0
         self._drained: set[tuple[str, int]] = set()
         self._hosted: dict[tuple[str, int], dict[SessionId, tuple[int, int]]] = {}
-        """Leaving PNodes by (process, life): their sessions, since when these are late, and their step at that time."""
+        """Sessions of each leaving PNode, by (process, life): the time from which a move counts as late, and the step at that time."""
         self._opened_step: dict[SessionId, int] = {}
         self._open_steps_most: dict[SessionId, int] = {}
-        """Steps that may be open at the same time."""
+        """Number of steps of each session that may be open at once."""
         self._snapshots: dict[SessionId, _PeerSnapshots] = {}
         self._snapshot_failed: set[SessionId] = set()
-        """Sessions with a failed mark, which may have marks less often."""
+        """Sessions in which a peer snapshot has failed, so that they may back off."""
         self.completed = 0
-        """Number of completed marks."""
+        """Number of completed peer snapshots."""
 
     def disturb(self, lasts_us: int = 0) -> None:
         self.disturbed_until_us = max(self.disturbed_until_us, self._world.now_us + lasts_us)
@@ -76,14 +75,14 @@ class LivenessChecker:
         return key in self._drained or key in self._hosted
 
     def drain(self, process: Process, *, on: bool) -> None:
-        """The process is drained, or available again."""
+        """Record that a PNode is drained, or available again."""
         if on:
             self._drained.add((process.name, process.life))
         else:
             self._drained.discard((process.name, process.life))
 
     def on_shutdown(self, process: Process) -> None:
-        """Check that no leaving process waits too long for its VNodes to move."""
+        """Check that a PNode that got a shutdown signal exits within ``leave_patience_s``."""
         life, limits = process.life, self._world.limits
 
         def check_ended() -> None:
@@ -114,18 +113,18 @@ class LivenessChecker:
         return max(MOVE_STEPS, MOVE_STEPS // 2 + self._open_steps_most.get(session, 0))
 
     def move_refused(self, process: Process, session: SessionId) -> None:
-        """The process learns why it still hosts the session."""
+        """Record that a leaving PNode was told why it must keep hosting the session."""
         self._hosted.get((process.name, process.life), {}).pop(session, None)
 
     def move_given_up(self, session: SessionId) -> None:
-        """The owner gave up a move because the session had to stop for too long. It will try again."""
+        """Record that the owner abandoned a move that paused the session for too long. It will retry."""
         for hosted in self._hosted.values():
             hosted.pop(session, None)
 
-    # --- marks ---------------------------------------------------------------------------------------------
+    # --- peer snapshots ------------------------------------------------------------------------------------
 
     def entry(self, session: SessionId, entry: Entry, recipe: Recipe) -> None:
-        """Start again, because the owner or the placement has changed."""
+        """Reset the tracking of peer snapshots if a log entry changes the session's owner or placement."""
         if entry.kind not in (Kind.COMMIT, Kind.DROP, Kind.INVALIDATE):
             self._snapshots[session] = _PeerSnapshots(recipe)
 
@@ -158,7 +157,7 @@ class LivenessChecker:
                 self._opened(process, session, step)
 
     def _opened(self, owner: Process, session: SessionId, step: int) -> None:
-        """MarksWhole: a requested mark is completed, and the next one is requested as soon as it is due."""
+        """Check MarksWhole: a requested peer snapshot completes, and the next one is requested as soon as it is due."""
         snapshots, world = self._snapshots[session], self._world
         self._opened_step[session] = step
         if snapshots.began_us == math.inf:
@@ -185,7 +184,7 @@ class LivenessChecker:
             raise Violation("MarksWhole", f"step {step} of session {session} is opened, and no mark was requested yet")
 
     def on_snapshot_held(self, holder: Process, session: SessionId) -> None:
-        """ShelfBounded: PNodes drop superseded states that they kept for others."""
+        """Check ShelfBounded: a replica holder drops superseded states from its snapshot store."""
         kept = (json.loads(data) for (of, _), data in holder.guarded.items() if of == session)
         steps = {value["version"] if "version" in value else value["name"][1] for value in kept}  # The step of a sum.
         if self._patience_us > 0 and len(steps) > HELD_STEPS + HELD_FOR_AUDITS * self._community:

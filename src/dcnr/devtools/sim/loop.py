@@ -1,4 +1,4 @@
-"""An event loop of asyncio in virtual time, on which the client library runs as it is."""
+"""An asyncio event loop in virtual time, on which the client library runs unchanged."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _T = TypeVar("_T")
 
 
 class _Handle:
-    """What asyncio needs of a callback that is due."""
+    """Minimal replacement of ``asyncio.Handle``: a scheduled callback that can be canceled."""
 
     def __init__(
         self, loop: VirtualLoop, callback: Callable[..., object], arguments: tuple[Any, ...], context: Any
@@ -33,7 +33,7 @@ class _Handle:
         return self._cancelled
 
     def run(self) -> None:
-        """Other code of this thread may have a loop of its own."""
+        """Run the callback on the virtual loop, then restore the thread's running loop, because other code may have its own."""
         if self._cancelled:
             return
         before = asyncio._get_running_loop()
@@ -45,13 +45,13 @@ class _Handle:
 
 
 class VirtualLoop:
-    """What asyncio needs of a loop without sockets and processes. A task with a bug ends the run: with its :class:`Violation`, or a new one."""
+    """Minimal asyncio loop in virtual time, without sockets or subprocesses. A bug in a task ends the run with a :class:`Violation`."""
 
     def __init__(self, world: Timeline) -> None:
         self._world = world
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._last: deque[_Handle] | None = None
-        """What is done at the end, when time stands still."""
+        """Callbacks that run during :meth:`end`, when time no longer advances; ``None`` before."""
 
     def time(self) -> float:
         return self._world.now_us / 1e6
@@ -91,7 +91,7 @@ class VirtualLoop:
         return task
 
     def start(self, work: Coroutine[Any, Any, _T]) -> None:
-        """Run something from outside of the loop."""
+        """Start a coroutine as a task, from outside the loop."""
         self.call_soon(self.create_task, work)
 
     def _ended(self, task: asyncio.Task[Any]) -> None:

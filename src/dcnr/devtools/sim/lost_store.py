@@ -1,6 +1,6 @@
-"""A seed in which the store is lost at any moment, an heir continues its mirror, and the old store and old peers come back.
+"""``dcnr simulate --lost-store``: the store is lost, a new orchestrator (the heir) continues its mirror, and old store and peers return.
 
-State machines, copying and continuation are those of real processes. :mod:`dcnr.devtools.sim.mirror_checker` has the invariants.
+State machines, mirroring and continuation are the real code. :mod:`dcnr.devtools.sim.mirror_checker` has the invariants.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from dcnr.store.mirror.markers import BEGUN, CONTINUED, SOURCE
 
 S = 1_000_000
 LOSSES = ("gone", "eroded", "alive")
-"""The store vanishes with its orchestrators and comes back later; its objects vanish one by one; it only seems to be lost."""
+"""Ways to lose the store: it vanishes with its orchestrators and returns later; its objects vanish one by one; it only seems lost."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +58,7 @@ class LostStoreResult(SeedResult):
 
 
 class TwoStores(World):
-    """The orchestrator ``heir`` uses the mirror as its store, the others use the first one."""
+    """A world with a store and its mirror. The orchestrator ``heir`` uses the mirror as its store, the others use the first one."""
 
     checker: MirrorChecker
 
@@ -138,7 +138,7 @@ class TwoStores(World):
         super()._perform(process, effect)
 
     def launch(self, process: Process) -> None:
-        """Start an orchestrator as its real process does, again and again until that succeeds or is refused."""
+        """Start an orchestrator with the real startup code, retrying until it succeeds or is refused."""
         self.stop(process, "killed")
         self._tasks[process.name] = self.loop.create_task(self._live(process))
 
@@ -184,7 +184,7 @@ class TwoStores(World):
 
 
 def _plan(seed: int, only: Only) -> Scenario:
-    """One session that lasts for several checkpoints."""
+    """Return the seed's scenario, reduced to one session that lasts for several checkpoints."""
     plan, draw = only.of(scenario(seed)), random.Random(f"lost plan {seed}")
     recipe = replace(plan.recipe, steps=draw.randint(6, 16), checkpoint_every=draw.randint(1, 3))
     limits = replace(plan.limits, mirror_interval_s=draw.choice((0.02, 0.2, 2.0)))
@@ -192,14 +192,14 @@ def _plan(seed: int, only: Only) -> Scenario:
 
 
 class _LossScript:
-    """What happens to the stores and processes."""
+    """Schedules the course of a run: the loss of the store, the start of the heir, and the return of the old orchestrators."""
 
     def __init__(self, world: TwoStores, plan: Scenario) -> None:
         self.world, draw = world, world.draw
         self.loss = draw.choice(LOSSES)
         self.last_us = 0
         self.client: TrainingClient | None = None
-        """It repeats the first one's request, at the heir."""
+        """Second client, which sends the first one's request to the heir."""
         self.over = False
         self._step = draw.randint(0, plan.recipe.steps)
         self._first = world.client(world.old)
@@ -260,14 +260,14 @@ class _LossScript:
         self._later(10 * S, self._return)
 
     def _steps_without_losses(self) -> int:
-        """Nobody is told the steps up to a manifest that was lost before the mirror had copied it."""
+        """Return the last step that no client can be told about, because its manifest was lost before the mirror copied it."""
         stored = (data for key, data in self.world.mirror.objects.items() if "/manifests/" in key)
         copied = {Sha256(hashlib.sha256(data).hexdigest()): data for data in stored}
         manifests = (CheckpointManifest.from_bytes(data, sha256) for sha256, data in copied.items())
         return max((each.losses[0][0] - 1 for each in manifests if each.previous not in (None, *copied)), default=0)
 
     def _return(self) -> None:
-        """The old store is found, and its orchestrators start. Some reach the mirror, others only PNodes."""
+        """Bring back the old store and restart its orchestrators. Some reach the mirror, others only PNodes."""
         world = self.world
         self.over = True
         if self.loss != "gone":
@@ -281,7 +281,8 @@ class _LossScript:
             world.launch(process)
 
     def _must_notice(self) -> bool:
-        """Whether an orchestrator that starts now must find out before it writes: from the mirror, or from a PNode."""
+        """Whether an old orchestrator that starts now must learn, from the mirror or a PNode, that its store is superseded before it
+        writes."""
         world = self.world
         pnode_knows = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
         return BEGUN in world.mirror.objects and pnode_knows

@@ -1,7 +1,6 @@
-"""A simulator for membership alone: the gossip of a whole community in virtual time.
+"""A simulator for membership alone: the real :class:`~dcnr.membership.gossip.Gossip` of a whole community in virtual time, in seconds.
 
-It runs :class:`~dcnr.membership.gossip.Gossip` as it is. Simulated are the links: latency, lost messages, partitions, and peers that
-come, are killed, lose their power, or are hostile. Times are in seconds.
+It simulates latency, message loss, partitions, and peers that join, are killed, lose power, or are hostile.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from dcnr.trust.charter import Charter, Charters, id_of
 
 LATENCY_S = (0.005, 0.15)
 DIAL_BYTES = 4000
-"""What each side sends to open a link between PNodes: handshakes of TCP and TLS with a certificate of 500 bytes, introduction, first
-frames. Those with orchestrators exist anyway."""
+"""Bytes that each side sends to open a link between PNodes: TCP and TLS handshakes with a 500-byte certificate, introduction, first frames.
+Links to orchestrators exist anyway and are not counted."""
 SLOW_S = 3.0
-"""Every message from or to a slow peer may take so much longer."""
+"""Largest extra delay of a message from or to a slow peer."""
 RETRANSMISSION_S = 1.0
 PATIENCE_S = 30.0
-"""For so long after a division of the network, a verdict on a living peer is no mistake."""
+"""Time after a partition during which declaring a live peer dead does not count as a false positive."""
 
 
 class CheapKey:
@@ -51,7 +50,7 @@ def verify_cheaply(key: bytes, signature: bytes, data: bytes) -> bool:
 
 
 class SharedCommunity(Community):
-    """What all peers know of their community. Records are decoded once for all, which saves most of the memory."""
+    """One ``Community`` object for all peers. Each signed record is decoded only once, which saves most of the memory."""
 
     def __init__(self, charters: Charters, verify: Verify) -> None:
         super().__init__(charters, verify)
@@ -62,7 +61,7 @@ class SharedCommunity(Community):
 
 
 def founded(orchestrators: Sequence[Signer], verify: Verify) -> SharedCommunity:
-    """A community with these orchestrators. Nobody checks who has signed its charter."""
+    """Create a community with these orchestrators. The signatures of its charter are not checked."""
     names = tuple(signer.key.hex() for signer in orchestrators)
     charter = Charter(
         name="simulated",
@@ -77,7 +76,7 @@ def founded(orchestrators: Sequence[Signer], verify: Verify) -> SharedCommunity:
 
 
 class InviteAddresses:
-    """The addresses of orchestrators in an invite. Real PNodes dial them by :mod:`dcnr.pnode.links`."""
+    """Discovery source with the orchestrator addresses of an invite. Real PNodes dial them in :mod:`dcnr.pnode.links`."""
 
     def __init__(self, addresses: Iterable[str]) -> None:
         self._candidates = tuple(Candidate(addresses=(address,)) for address in addresses)
@@ -88,7 +87,7 @@ class InviteAddresses:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class GossipPeer:
-    """One process. After a restart there is a new one with the same key."""
+    """One gossiping process. A restart creates a new one with the same key."""
 
     signer: Signer
     record: PeerRecord
@@ -101,17 +100,17 @@ class GossipPeer:
     alive: bool = True
     died: float = 0.0
     side: int = 0
-    """Peers on different sides do not reach each other."""
+    """The peer's side of a partition. Peers on different sides cannot reach each other."""
     links: dict[PeerId, GossipPeer] = field(default_factory=dict)
     idle: int = 0
-    """Links that exist for membership alone: between PNodes."""
+    """Number of the peer's links to other PNodes, which exist only for gossip."""
     sent_bytes: int = 0
     received_bytes: int = 0
     home: dict[str, bytes] = field(default_factory=dict)
     noticed_s: dict[PeerId, float] = field(default_factory=dict)
-    """After how long each orchestrator has noticed its death."""
+    """Seconds that each orchestrator took to detect this peer's death."""
     seen: int = 0
-    """Of an orchestrator: the changes of its view that were evaluated."""
+    """Number of changes of an orchestrator's membership view that were already evaluated."""
 
     @property
     def id(self) -> PeerId:
@@ -119,8 +118,8 @@ class GossipPeer:
 
 
 class SimulatedCommunity:
-    """``orchestrators`` is the number of those that the charter names; they are started first, and PNodes know the addresses of
-    the first two. ``loss`` is the share of messages that get lost, ``slow`` that of PNodes on busy machines."""
+    """A community of gossiping peers in virtual time. Its ``orchestrators`` start first, and PNodes know the addresses of the first two.
+    ``loss`` is the share of messages that are lost, ``slow`` the share of PNodes on busy machines."""
 
     def __init__(
         self,
@@ -143,9 +142,9 @@ class SimulatedCommunity:
         self.events: list[tuple[PeerId, str]] = []
         self.messages = 0
         self.mistakes = 0
-        """Verdicts of orchestrators on peers that were alive and within reach."""
+        """Number of false positives: an orchestrator declared a peer dead that was alive and reachable."""
         self.revived = 0
-        """Dead peers that an orchestrator counted as alive after it had noticed their death."""
+        """Number of times that an orchestrator counted a peer as alive after it had detected its death."""
         self._new_key = new_key
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
@@ -157,7 +156,7 @@ class SimulatedCommunity:
         keys = [self._next_key() for _ in range(orchestrators)]
         self.community = founded(keys, verify)
         self.bootstrap: tuple[str, ...] = ()
-        """What an invite contains."""
+        """Orchestrator addresses that an invite contains."""
         first = self.start(keys[0], role=ORCHESTRATOR)
         # Orchestrators know each other from the store.
         known = remembered_bytes([Candidate(peer=first.id, addresses=first.record.addresses)])
@@ -229,7 +228,7 @@ class SimulatedCommunity:
         return started
 
     def _registered(self, peer: PeerId) -> tuple[str, ...]:
-        """PNodes register with all orchestrators."""
+        """Return the addresses with which a PNode is registered. Every PNode registers with all orchestrators."""
         known = self.peers.get(peer)
         return () if known is None else known.record.addresses
 
@@ -269,7 +268,7 @@ class SimulatedCommunity:
         return started
 
     def split(self, side_of: Callable[[GossipPeer], int]) -> None:
-        """Divide the network into sides, or join them again."""
+        """Partition the network into sides, or heal the partition."""
         self._split_at = self.now
         for peer in self.peers.values():
             peer.side = side_of(peer)
@@ -281,7 +280,7 @@ class SimulatedCommunity:
     # --- what is known --------------------------------------------------------------------------------------
 
     def living(self, older_s: float = 0.0) -> list[GossipPeer]:
-        """Honest processes that have run for so long."""
+        """Return the honest peers that have been running for at least ``older_s``."""
         return [p for p in self.peers.values() if p.alive and not p.hostile and self.now - p.born >= older_s]
 
     def known_share(self, older_s: float) -> float:
@@ -296,7 +295,7 @@ class SimulatedCommunity:
     # --- virtual time ---------------------------------------------------------------------------------------
 
     def run(self, duration_s: float) -> None:
-        """Let so much time pass."""
+        """Advance virtual time by ``duration_s``."""
         end = self.now + duration_s
         queue = self._queue
         while queue and queue[0][0] <= end:
@@ -315,7 +314,7 @@ class SimulatedCommunity:
         if not peer.alive:
             return
         peer.gossip.time_passed(Instant(self.now))
-        # Signs of life on the links that exist for membership alone.
+        # Keepalives on the links that exist only for gossip.
         alive = int(peer.idle * FRAMING_BYTES * self.limits.gossip_interval_s / self.limits.heartbeat_interval_s)
         peer.sent_bytes += alive
         peer.received_bytes += alive
@@ -409,7 +408,7 @@ class SimulatedCommunity:
             self._perform(peer)
 
     def _evaluate(self, orchestrator: GossipPeer) -> None:
-        """Compare what an orchestrator has found out with the truth."""
+        """Compare an orchestrator's membership view with the truth, and count detections and false positives."""
         view = orchestrator.gossip.view
         for known in view.changed_after(orchestrator.seen, len(view)):
             peer = self.peers.get(known.record.peer)
@@ -428,7 +427,7 @@ class SimulatedCommunity:
     # --- hostile peers --------------------------------------------------------------------------------------
 
     def _do_harm(self, peer: GossipPeer) -> None:
-        """Lie to everybody: old records as new ones, forged ones, invented peers, false suspicions and verdicts."""
+        """Send a hostile peer's lies on all its links: replayed and forged records, invented peers, false suspicions and verdicts."""
         if not self._stolen:
             return
         stolen = self.random.choice(self._stolen)

@@ -1,4 +1,4 @@
-"""The invariants of a store and its mirror, which is continued when the store is lost. Methods raise :class:`Violation`."""
+"""The invariants of a store and its mirror, which is continued as the new store when the first is lost."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _commit(entry: Entry) -> Base:
 
 
 def _states(objects: Mapping[str, bytes], session: SessionId, commit: Base) -> set[str]:
-    """Of a commit whose manifest is there."""
+    """Return the keys of a committed checkpoint's state objects; empty if its manifest is missing."""
     assert commit.manifest is not None
     data = objects.get(manifest_key(session, commit.manifest))
     return (
@@ -56,16 +56,16 @@ def _complete(objects: Mapping[str, bytes], session: SessionId, commit: Base, al
 
 
 class MirrorChecker(WorldChecker):
-    """Replaces the checkers of sessions, which know one log for each. ``mirror``: the second store."""
+    """Checks a run with a store and its ``mirror``, where a session can have two logs. Methods raise :class:`Violation`."""
 
     def __init__(self, world: Timeline, store: Store, mirror: Store, oracle: Oracle, **others: Any) -> None:
         super().__init__(world, store, oracles=(oracle,), **others)
         self._mirror = mirror
         self._oracle = oracle
         self.written: dict[str, bytes] = {}
-        """All that the first store has ever had of sessions."""
+        """Every session object that was ever written to the first store."""
         self.forbidden: set[tuple[str, int]] = set()
-        """Lives of processes that can find out at their start that their store was continued."""
+        """The (process, life) pairs that must not write, because they can learn at startup that their store was superseded."""
         self.floor = 0
         """The step of the newest complete commit that the mirror had when the store was lost."""
         self.began_at: int | None = None
@@ -95,7 +95,7 @@ class MirrorChecker(WorldChecker):
                 raise Violation("NewIds", f"{effect.key} is written under an id of the lost store")
 
     def copied(self, key: str, data: bytes) -> None:
-        """MirrorOrder: an entry comes after the one before it, and after all that it names and the store has not dropped."""
+        """Check MirrorOrder: a log entry is copied after its predecessor, and after all objects it refers to that the store still has."""
         objects = self._mirror.objects
         if "/log/" not in key:
             return
@@ -116,7 +116,7 @@ class MirrorChecker(WorldChecker):
             raise Violation("MirrorOrder", f"Commit({entry.body['step']}) is copied before its objects")
 
     def pruned(self, key: str) -> None:
-        """MirrorKeeps: a checkpoint is only deleted when two newer ones are complete."""
+        """Check MirrorKeeps: the mirror only deletes a checkpoint when two newer ones are complete."""
         if BEGUN not in self._mirror.objects and "/objects/" in key:
             session = SessionId(key.split("/")[1])
             for commit in self._commits(session, also=key)[-2:]:
@@ -124,20 +124,20 @@ class MirrorChecker(WorldChecker):
                     raise Violation("MirrorKeeps", f"the checkpoint of step {commit.step} is deleted from the mirror")
 
     def _commits(self, session: SessionId, also: str = "") -> list[Base]:
-        """Those that are complete in the mirror, and were not invalidated."""
+        """Return the session's committed checkpoints that are complete in the mirror and were not invalidated."""
         entries = _entries(self._mirror.objects, session)
         invalid = {entry.body["step"] for entry in entries if entry.kind is Kind.INVALIDATE}
         commits = (_commit(entry) for entry in entries if entry.kind is Kind.COMMIT)
         return [c for c in commits if c.step not in invalid and _complete(self._mirror.objects, session, c, also)]
 
     def lost(self) -> None:
-        """The first store is lost now."""
+        """Record the newest checkpoint that the mirror has at the moment when the first store is lost."""
         invalidated = any(entry.kind is Kind.INVALIDATE for entry in self.sessions[0].log)
         steps = (commit.step for session in self._lost_ids for commit in self._commits(SessionId(session)))
         self.floor = 0 if invalidated else max(steps, default=0)
 
     def finished(self) -> None:
-        """Oracle: the continued store has one session, whose last commit is that of the undisturbed run."""
+        """Check that the continued store has exactly one session, whose last checkpoint equals the oracle's."""
         objects = self._mirror.objects
         sessions = {SessionId(key.split("/")[1]) for key in objects if key.endswith("/record.json")}
         own = sorted(sessions - self._lost_ids)
@@ -151,7 +151,7 @@ class MirrorChecker(WorldChecker):
             if not any(expected in key for key in _states(objects, own[0], commit)):
                 raise Violation("Oracle", f"the last state of {vnode} is not the oracle's")
 
-    # What follows needs one log for each session.
+    # These checks assume one log per session, so they are disabled.
 
     def notify_entry(self, key: str, notify: Any) -> None: ...
 

@@ -15,17 +15,17 @@ from dcnr.pnode.audit.misbehaving import Lie, Misbehaviour, Tampering
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, States, Task, Update
 
 Sent = tuple[Digest, tuple[int, ...], str]
-"""A tensor's value, shape and dtype."""
+"""A tensor as sent to a peer: its digest, shape and dtype."""
 
 
 class MisbehavingExecutor(Executor):
-    """The twin of :class:`dcnr.compute.misbehaving.MisbehavingExecutor`."""
+    """The simulated counterpart of :class:`dcnr.compute.misbehaving.MisbehavingExecutor`."""
 
     def __init__(self, table: HandleTable, oracles: Sequence[Oracle], kind: str) -> None:
         super().__init__(table, oracles, all_honest=False)
         self._misbehaviour = Misbehaviour(kind)
         self._last: dict[tuple[bool, int], list[Sent]] = {}
-        """The right results of the last microbatch, by (whether forward, segment)."""
+        """Correct results of the previous microbatch, by (whether forward, segment)."""
 
     def execute(self, task: Task) -> Any:
         lie = self._misbehaviour.lie(task)
@@ -62,7 +62,7 @@ class MisbehavingExecutor(Executor):
     def _sent(
         self, lie: Lie, of: tuple[bool, int], inputs: list[Sent], results: tuple[TensorRef, ...]
     ) -> tuple[TensorRef, ...]:
-        """What is sent in place of ``results``. ``given``: the inputs of the task."""
+        """Return the tampered tensors that are sent in place of a task's ``results``."""
         correct, last = self._values(results), self._last.get(of, [])
         self._last[of] = correct
         others = [*inputs, *last] if lie.change is Tampering.COPIED else last
@@ -79,7 +79,7 @@ class MisbehavingExecutor(Executor):
 
     @contextmanager
     def _restoring_weights(self, states: States) -> Iterator[list[State]]:
-        """Afterwards, the weights are those from before."""
+        """Yield the states, and restore their weights when the block ends."""
         restored = list(self._states(states).values())
         before = [state.weights for state in restored]
         try:

@@ -1,5 +1,4 @@
-"""Simulated links with the order per priority class, breaks that lose the last messages, failing attempts to connect, and
-pairs that are cut off from each other.
+"""Simulated links: FIFO order per priority class, breaks that lose the last messages, failed dials, and partitions between pairs.
 
 Times are integer microseconds of the world's clock.
 """
@@ -23,14 +22,14 @@ _NEVER = math.inf
 
 @dataclass(slots=True, eq=False)
 class Link:
-    """One stream between two lives of two processes. Directions are named by their sender."""
+    """One stream between two processes, valid until either restarts. Directions are named by their sender."""
 
     number: int
     dialler: Process
     acceptor: Process
     lives: tuple[int, int]
     cut_at: dict[PeerId, float] = field(default_factory=dict)
-    """Frames of a sender that would arrive after this time are lost."""
+    """Time after which each sender's frames no longer arrive."""
     last_arrival: dict[tuple[PeerId, int], int] = field(default_factory=dict)
     """Last arrival per sender and priority class, because there is no overtaking within a class."""
 
@@ -55,7 +54,7 @@ class Network:
     # --- reachability --------------------------------------------------------------------------------------
 
     def latency(self, a: str, b: str, size_bytes: int = 0) -> int:
-        """Latency in one direction: a base value per pair, an exponential part, and 100 MB/s."""
+        """Draw a one-way latency in microseconds: a base value per pair, an exponential tail, and the transfer time at 100 MB/s."""
         pair = (min(a, b), max(a, b))
         if pair not in self._bases:
             self._bases[pair] = self._world.random.randint(*self._latency_us)
@@ -66,7 +65,7 @@ class Network:
         return (min(a, b), max(a, b)) not in self.cuts
 
     def cut(self, a: Process, b: Process) -> None:
-        """Nothing passes between two processes until :meth:`heal`."""
+        """Partition two processes from each other until :meth:`heal`."""
         self.cuts[min(a.name, b.name), max(a.name, b.name)] = True
         for link in self._between(a, b):
             self.break_link(link, "cut", slow=self._world.random.random() < 0.3)
@@ -170,7 +169,7 @@ class Network:
                 self._open(process, life, target, target.life, fail)
 
         def wait() -> None:
-            """A paused process accepts a connection, and answers when it continues, if that is early enough."""
+            """Wait for a paused target, which accepts the connection and responds if it resumes before the timeout."""
             over = [False]
 
             def resumed() -> None:
@@ -189,7 +188,7 @@ class Network:
         world.after(delay, knock)
 
     def knock(self, process: Process, effect: Knock) -> None:
-        """The port of a dead process refuses; whoever is paused, or cut off, says nothing."""
+        """Probe a peer's port: that of a dead process refuses the connection; a paused or partitioned one stays silent."""
         world = self._world
 
         def answer() -> None:
@@ -200,7 +199,7 @@ class Network:
         world.after(self._latency_us[1], answer, process)
 
     def _register(self, process: Process, life: int, target: Process, fail: Any) -> None:
-        """The unary call that comes before a link to an orchestrator."""
+        """Simulate the unary ``Register`` call that precedes a link to an orchestrator."""
         world = self._world
         message = Register(
             descriptor=process.descriptor, capabilities=announced(process.capabilities, (process.misbehave,))
@@ -244,7 +243,7 @@ class Network:
         link = Link(number=self._numbers, dialler=dialler, acceptor=acceptor, lives=(life, acceptor_life))
 
         def lost(delay_us: int) -> None:
-            """Another dial may have opened a link meanwhile, which stays."""
+            """Report the dial as failed, unless another dial has opened a link meanwhile."""
             if dialler.life == life and dialler.machine is not None and acceptor.peer not in dialler.links:
                 fail("connection lost", delay_us)
 
@@ -300,7 +299,7 @@ class Network:
         self.break_link(link, reason)
 
     def close(self, process: Process, peer: PeerId, reason: str) -> None:
-        """The state machine closes a link."""
+        """Close a link at the request of a state machine."""
         link = process.links.get(peer)
         if link is not None:
             self._drop_end(link, process, reason)

@@ -1,5 +1,4 @@
-"""Loads the state machines that a run uses, and the client library. Patches plant bugs: each replaces one line of their source, in copies of the modules that
-only this run sees."""
+"""Loads the state machines and the client library for a run. Patches plant bugs, in copies of the modules that only this run sees."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ _ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.store.mirror")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Patch:
-    """``old``, which occurs once in ``module``, becomes ``new``."""
+    """A planted bug: the source text ``old``, which occurs once in ``module``, is replaced by ``new``."""
 
     module: str
     old: str
@@ -42,7 +41,7 @@ class Machines:
 
 @lru_cache(maxsize=4)
 def load(patches: tuple[Patch, ...]) -> Machines:
-    """The state machines, with patches if there are any. Their modules import nothing later, so nobody else sees the copies."""
+    """Load the state machines with ``patches`` applied. Their modules import nothing lazily, so nobody else sees the patched copies."""
     if not patches:
         return _loaded()
     # Roles never import each other, so the others stay as they are.

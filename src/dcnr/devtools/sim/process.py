@@ -1,4 +1,4 @@
-"""A simulated process: a state machine with its home, tensors, worker and links, over all its lives."""
+"""A simulated process: a state machine with its home, tensors, workers and links. A *life* is the time from one start to its end."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dcnr.protocol.messages import Capabilities, Descriptor, ServeModel
 from dcnr.session.lineage import Lineage
 
 Reply = Callable[[Any, bool], None]
-"""Gets an answer to a call, and whether it is the last one."""
+"""Callback that receives a reply to a call, and whether it is the last one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +38,7 @@ class StartArguments:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class ServingProcess:
-    """A process that answers."""
+    """State of a PNode's simulated serving process, which runs inference for one model."""
 
     model: ServeModel
     ready: bool = False
@@ -47,12 +47,12 @@ class ServingProcess:
     open: int = 0
     waiting: int = 0
     steps: dict[asyncio.Future[None], None] = field(default_factory=dict)
-    """What open answers wait for."""
+    """Futures on which the running and queued requests wait."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Process:
-    """A process over all its lives. What survives a crash: ``home``, ``snapshots``, ``guarded``, ``boot``."""
+    """A simulated PNode or orchestrator, across restarts. ``home``, ``snapshots``, ``guarded`` and ``boot`` survive a crash."""
 
     name: str
     role: str
@@ -65,39 +65,37 @@ class Process:
     home: dict[str, bytes] = field(default_factory=dict)
     snapshots: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     guarded: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
-    """Kept for other PNodes."""
+    """The snapshot store: states that this PNode keeps as replica holder for others."""
     retained: dict[SessionId, dict[int, dict[Sha256, Any]]] = field(default_factory=dict)
-    """Received tensors by session and step."""
+    """Received tensors that are retained for audits, by session and step."""
     admitted: dict[SessionId, tuple[str, ...]] = field(default_factory=dict)
-    """The token that opens what is guarded."""
+    """Tokens that give access to the snapshot store, by session."""
     lineage: Lineage | None = None
-    """Of an orchestrator's store, if there are two."""
+    """Lineage of an orchestrator's store, in runs with a mirror."""
     boot: int = 0
     life: int = 0
-    """Increases when a life starts and when it ends. Events for another life are dropped."""
+    """Counter that increases at every start and stop of the process. Events scheduled for another value are dropped."""
     machine: Any = None
     incarnation: Incarnation = field(default_factory=lambda: Incarnation(boot=0, nonce=""))
     incarnations: dict[int, Incarnation] = field(default_factory=dict)
-    """By life, for frames that arrive after their sender has died."""
+    """Incarnation of each life, for frames that arrive after their sender has died."""
     table: HandleTable = field(default_factory=HandleTable)
     executor: Executor | None = None
     model: ModelExecutor | None = None
-    """The process for complete models."""
+    """Executor of the data-parallel worker process."""
     queued_microbatches: deque[tuple[int, Any]] = field(default_factory=deque)
-    """Microbatches that it has not begun."""
     computing_microbatch: bool = False
-    """It computes a microbatch."""
     closed_by: int = 0
-    """The task that has closed the model last. Those before it fail."""
+    """Id of the last ``Close`` task of the data-parallel worker. Tasks with lower ids fail."""
     secret: bytes = b""
     clock_us: int = 0
     """The monotonic clock of the process at the start of the world."""
     clock_ppm: int = 0
-    """Deviation of its clock from the world's, in millionths."""
+    """Drift of the process's clock from the world's, in parts per million."""
     links: dict[PeerId, Any] = field(default_factory=dict)
     requests: dict[int, Reply] = field(default_factory=dict)
     servings: dict[str, ServingProcess] = field(default_factory=dict)
-    """Its processes that answer questions to models."""
+    """The PNode's serving processes, by the id of the served model."""
     queue: deque[tuple[int, Task]] = field(default_factory=deque)
     computing: bool = False
     paused: bool = False
@@ -106,13 +104,13 @@ class Process:
     timer: int = 0
     timer_us: int | None = None
     handled_in: tuple[int, int] = (0, 0)
-    """A tenth of a second, and the number of events in it."""
+    """Index of the current 100 ms period and the number of events handled in it, to detect endless loops."""
     fail_next: int = 0
     """Number of compute tasks that will fail because of faults."""
     full: bool = False
-    """Whether its disk is full and cannot store states."""
+    """Whether the PNode's disk is full, so that it cannot store states."""
     misbehave: str = ""
-    """How it misbehaves on purpose (:data:`dcnr.pnode.audit.misbehaving.KINDS`)."""
+    """Kind of deliberate misbehavior (:data:`dcnr.pnode.audit.misbehaving.KINDS`); '' = honest."""
 
     @property
     def descriptor(self) -> Descriptor:

@@ -17,7 +17,7 @@ from dcnr.session.dataset import TokenizerRef
 from dcnr.session.release import Release, WeightsObject, description_key, entry_key, weights_key
 
 SERVED: Final = ("answers one", "answers two")
-"""Releases of a model that answers questions. The first one is the current one."""
+"""Names of the releases that the inference clients use. The first one is the current one."""
 
 
 def weights(oracle: Oracle, step: int = 0) -> dict[str, bytes]:
@@ -45,12 +45,12 @@ def a_release(
 def stored(
     name: str, network: Network, oracle: Oracle, number: int, tokenizer: TokenizerRef | None
 ) -> dict[str, bytes]:
-    """The objects of a release with the initial weights of a session, whose entry in the log has this number."""
+    """Return the store objects of a release with a session's initial weights. ``number``: its index in the release log."""
     return _added(a_release(name, network, objects := weights(oracle), tokenizer), network, objects, number)
 
 
 def served(number: int) -> dict[str, bytes]:
-    """The objects of :data:`SERVED`, whose entries in the log begin with this number. Nobody reads their weights."""
+    """Return the store objects of :data:`SERVED`, whose entries in the release log start at ``number``. Nobody reads their weights."""
     network = analyse(gpt(layers=1, dim=4, heads=1, vocab=50, context=40).definition())
     stored: dict[str, bytes] = {}
     for name in reversed(SERVED):

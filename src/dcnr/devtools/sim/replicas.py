@@ -1,4 +1,4 @@
-"""The simulated processes that answer questions to a model. A token is a hash of the model's name, the text before it, and the seed."""
+"""Simulated inference replicas. Each token is a hash of the model's name, the tokens before it, and the seed."""
 
 from __future__ import annotations
 
@@ -21,31 +21,30 @@ from dcnr.trust.responses import ANSWER, ResponseReceipt
 VOCABULARY: Final = 50
 _CLASS: Final = "simulated"
 _SLOTS: Final = 2
-"""Answers that a process writes at once."""
+"""Number of requests that a replica decodes at once."""
 
 
 def next_token(model: str, text: Sequence[int], seed: int) -> int:
-    """The next token."""
     return hashlib.sha256(repr((model, list(text), seed)).encode()).digest()[0] % VOCABULARY
 
 
 def receipt(process: Process, request: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
-    """What a PNode has to sign about its answer."""
+    """Return the unsigned receipt of a PNode's response."""
     return ResponseReceipt.of(request, process.peer, _CLASS, VOCABULARY, tokens)
 
 
 def signed(receipt: ResponseReceipt) -> m.Signed:
-    """By its PNode."""
+    """Sign a receipt with the key of the PNode that it names."""
     return sign(signer_of(receipt.peer), ANSWER, receipt.to_bytes())
 
 
 class ServingProcesses:
-    """Those of all PNodes."""
+    """Simulates the serving processes of all PNodes: their lifecycle, requests and audits."""
 
     def __init__(self, world: Timeline) -> None:
         self._world = world
         self.names: dict[str, str] = {}
-        """Of the models, by the beginning of what identifies them in fingerprints."""
+        """Model names, by the prefix of the serving id that appears in response fingerprints."""
 
     # --- effects -------------------------------------------------------------------------------------------
 
@@ -73,7 +72,7 @@ class ServingProcesses:
             self.end(process, replica)
 
     def end(self, process: Process, replica: ServingProcess, reason: str = "") -> None:
-        """The process ends; with a ``reason`` by itself."""
+        """End a serving process. With a ``reason`` it is reported as failed."""
         serving = replica.model.serving
         if process.servings.get(serving) is not replica:
             return
@@ -83,7 +82,7 @@ class ServingProcesses:
         self._later(lambda: self._world.deliver(process, event), process)
 
     def died(self, process: Process, *, slow: bool) -> None:
-        """With ``slow``, connections are not closed."""
+        """End all serving processes of a dead PNode. With ``slow``, their connections stay open, as after a power failure."""
         for replica in process.servings.values():
             if not slow:
                 self._fail_requests(replica, Unreachable("the connection is lost"))
@@ -112,7 +111,7 @@ class ServingProcesses:
         )
 
     def draw_again(self, process: Process, effect: e.DrawAgain) -> None:
-        """Compute another PNode's answer."""
+        """Recompute another PNode's response for an audit."""
         answer = ResponseReceipt.from_bytes(effect.receipt)
         message = m.AnswerAudited(answer=answer.id, reason="this PNode does not have the model")
         if (replica := process.servings.get(answer.serving)) is not None and replica.ready:
@@ -125,10 +124,10 @@ class ServingProcesses:
         event = e.DrawnAgain(peer=effect.peer, message=message)
         self._later(lambda: self._world.deliver(process, event), process)
 
-    # --- questions -----------------------------------------------------------------------------------------
+    # --- requests ------------------------------------------------------------------------------------------
 
     async def answer(self, process: Process, request: m.Ask) -> AsyncGenerator[m.Answered]:
-        """What a PNode answers, as soon as a question has arrived."""
+        """Stream a PNode's response to an inference request that has just arrived."""
         replica = process.servings.get(request.serving)
         if process.machine is None:
             raise Unreachable("its port refuses connections")
@@ -166,7 +165,7 @@ class ServingProcesses:
                 self._report(process, replica)
 
     async def _step(self, process: Process, replica: ServingProcess, delay_us: int) -> None:
-        """Wait while the process works; for ever if its machine has lost its power."""
+        """Wait for ``delay_us`` of the replica's compute time; forever if its machine has lost power."""
         step: Any = asyncio.get_running_loop().create_future()
         replica.steps[step] = None
         self._world.after(delay_us, lambda: step.done() or step.set_result(None), process)

@@ -36,13 +36,12 @@ from dcnr.session.recipe import FEATURES
 ROWS_TRAIN = 50
 WHOLE = Only()
 SETTLE_US = 25_000_000
-"""Time after the session's end in which everything must be released, and every decision must have its answers. A slow store gets
-more."""
+"""Time after the sessions' end within which every handle must be released and every flow answered. A slow store gets more."""
 CALM_US = 6_000_000
-"""Time for which the world runs after the session's end even if nothing is left to wait for: longer than a lease."""
+"""Minimum time for which the world keeps running after the sessions' end: longer than a lease."""
 
 SOLVED_MOST = 1000
-"""Number of placements that are remembered."""
+"""Size limit of the cache of solved placement problems."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +61,7 @@ class SeedResult:
 
     @property
     def summary(self) -> str:
-        """One line."""
+        """One-line description of how the run ended, and of its faults."""
         s = self.stats
         text = f"{s['ended'] or 'no end'} after {s['virtual_s']:.1f} virtual s, {s['entries']} entries, {s['rollbacks']} rollbacks"
         faults = ", ".join(s["faults"]) or "no faults"
@@ -81,7 +80,7 @@ class SeedResult:
 
 
 def dataset(context: int, rows: int = ROWS_TRAIN) -> Manifest:
-    """A dataset that fits the scenario's networks: text for a context, else the columns x, y and z."""
+    """Return a dataset manifest that fits the scenario's models: text if there is a context, else the columns x, y and z."""
 
     def shard(number: int, count: int) -> tuple[Shard, ...]:
         return (Shard(sha256=f"{number:064x}", count=count),)  # type: ignore[arg-type]
@@ -112,7 +111,7 @@ def columns(context: int) -> dict[str, tuple[tuple[int, ...], str]]:
 
 
 def memory_of_pnodes(plan: Scenario, network: Network, solve: Any) -> int:
-    """Memory of each PNode: plenty, or so little that only all of them together can hold the network for one session."""
+    """Return the memory of each PNode: plenty, or so little that only all of them together can hold the model for one session."""
     if plan.memory_share == 0:
         return 1 << 32
     smallest = 1 << 10
@@ -132,8 +131,7 @@ def memory_of_pnodes(plan: Scenario, network: Network, solve: Any) -> int:
 
 @lru_cache(maxsize=4)
 def _memoized(solve: Any) -> Any:
-    """``solve`` is a pure function, and owners ask again whenever something may have changed. A seed that runs again, with a bug or with
-    fewer faults, also has problems of before."""
+    """Memoize the pure function ``solve``. Owners ask again whenever something may have changed, and reruns of a seed repeat its problems."""
     known: dict[Any, Any] = {}
 
     def value(name: str, content: Any) -> Any:
@@ -189,7 +187,7 @@ def run_seed(
 
 @contextmanager
 def _garbage_at_the_end() -> Iterator[None]:
-    """A world is one large cycle that lives until its end, so looking for garbage before then costs time in vain."""
+    """Disable garbage collection during a run: a world is one large reference cycle that lives until its end."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -258,7 +256,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     ]
     for number, each in enumerate(oracles if plan.released else (), 1):
         world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
-    # Whoever has changed the plan may have left no PNode that can answer.
+    # A modified scenario may have left no PNode that can serve inference requests.
     questions = 0 if plan.community or plan.memory_share else plan.questions
     if questions:
         world.store.objects.update(releases.served(1 + len(oracles) * plan.released))
@@ -334,7 +332,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
 
 
 def _allowance_us(plan: Scenario, network: Network) -> int:
-    """3 x (timeout + lease + slowest step), and the steps themselves; of two sessions at once, or one after the other."""
+    """Return the time allowed after the last fault: 3 x (timeouts + slowest step), plus the steps of all sessions."""
     slowest = slowest_us(plan, network)
     limits = plan.limits
     timeouts_s = limits.red_after_s + limits.recover_wait_s + limits.link_grace_s + limits.transfer_timeout_s
@@ -342,7 +340,7 @@ def _allowance_us(plan: Scenario, network: Network) -> int:
 
 
 def slowest_us(plan: Scenario, network: Network) -> int:
-    """Longer than a step with its checkpoint can take."""
+    """Return an upper bound on the duration of a step with its checkpoint."""
     tasks = 3 * len(network.vnodes) + 3
     return (
         sum(recipe.microbatches for recipe in plan.recipes) * tasks * (plan.compute_us[1] * 4 + 2 * plan.latency_us[1])
@@ -352,7 +350,7 @@ def slowest_us(plan: Scenario, network: Network) -> int:
 
 
 def _check_ending(client: TrainingClient, faults: Faults, not_finite: bool) -> None:
-    """Check that the session ended in a way that its faults allow. ``not_finite``: it may have numbers that are not."""
+    """Check that the session ended in a way that its faults allow. ``not_finite``: it may have met NaN or infinity."""
     kinds = set(faults.struck)
     allowed = {"finished"}
     if "compute" in kinds or not_finite:
@@ -454,7 +452,7 @@ def _one(seed: int, trace: bool = False, only: Only = WHOLE) -> SeedResult:
 def run(
     seeds: Sequence[int], jobs: int = 1, trace: bool = False, only: Only = WHOLE, one: Callable[..., SeedResult] = _one
 ) -> Iterator[SeedResult]:
-    """Outcomes in the order of the seeds. ``one``: another kind of run than :func:`run_seed`."""
+    """Run the seeds in ``jobs`` processes and yield their results in order. ``one`` runs a single seed."""
     if jobs <= 1:
         yield from map(partial(one, trace=trace, only=only), seeds)
         return

@@ -1,5 +1,5 @@
-"""How fast many PNodes train one model: the real state machines in virtual time, with lines (:mod:`dcnr.devtools.sim.bandwidth`) and with the times and sizes of
-a real model (:mod:`dcnr.devtools.sim.cost_model`). Nothing is computed or checked, so that a thousand PNodes take minutes."""
+"""Simulates data-parallel training on many PNodes: the real state machines in virtual time, with limited bandwidth and the compute times
+and object sizes of a real model. Nothing is computed or checked, so that a thousand PNodes take minutes."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ from dcnr.session.events import LAST_KINDS, Placed, StepDone, parse
 from dcnr.session.recipe import FEATURES, Recipe
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
-"""The line of the orchestrator, which has the store."""
+"""Bandwidth of the orchestrator, which has the store."""
 MEMORY_BYTES = 16 << 30
 _STORE_DELAY_US = (1_000, 5_000)
 _DISK_US = 5_000
 _JOINING_US = 5_000_000
-"""All PNodes start within this time, and the session after twice as long."""
+"""Time within which all PNodes start. The session starts after twice as long."""
 _PAUSE_BYTES = 64 << 10
-"""Lines are shared anew at most once in the time of so many bytes."""
+"""Bandwidth shares are recomputed at most once in the time that a PNode needs to upload this many bytes."""
 _CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
 _STRETCHED_LIMITS = (
     "heartbeat_interval_s",
@@ -57,35 +57,35 @@ _STRETCHED_LIMITS = (
     "lease_s",
 )
 _BATCH_US = 10_000
-"""The driver of a busy orchestrator asks for the deadline after a batch of events, here those of this time."""
+"""Duration of a batch of events, after which the driver of a busy orchestrator asks for the next deadline."""
 _CLASS = "1" * 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScaleSetting:
-    """A session on text, and its machines."""
+    """Configuration of a scale simulation: a language model, its recipe, and the PNodes."""
 
     definition: Definition
     context: int
     recipe: Recipe
     gflops: tuple[float, ...]
-    """Of each PNode."""
+    """Speed of each PNode in GFLOP/s."""
     line: Bandwidth
-    """Of each PNode."""
+    """Bandwidth of every PNode."""
     latency_us: tuple[int, int]
-    """In one direction, the least and the most of a pair."""
+    """Range from which the one-way latency of each pair is drawn."""
     stay_s: float = 0.0
     """Mean time after which a PNode is killed, and a new one of the same speed starts; 0 = never."""
     heartbeat_factor: int = 1
-    """Heartbeats are so many times rarer than real ones, because they would be most of the events. That changes no step as long as PNodes
-    close their links when they leave. The orchestrator's time for them counts so many times."""
+    """Factor by which the heartbeat interval is stretched, because heartbeats would be most of the events. That changes no step as long as
+    PNodes close their links when they leave. The orchestrator's time for them is multiplied by it."""
 
     @property
     def limits(self) -> Limits:
         return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED_LIMITS})
 
     def problem(self) -> Problem:
-        """What ``dcnr plan`` would be asked."""
+        """Return the placement problem that ``dcnr plan`` would solve for this setting."""
         candidates = (
             candidate(
                 _peer(number),
@@ -101,19 +101,19 @@ class ScaleSetting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScaleResult:
-    """Of the steps after the start, in which everybody gets the complete weights."""
+    """Measurements of the steps after the startup phase, in which every PNode downloads the full weights."""
 
     start_s: float
-    """Its length: up to the end of the step in which the last PNode has got them."""
+    """Duration of the startup phase: until the end of the step in which the last PNode has received the weights."""
     step_s: tuple[float, ...]
     tokens_per_s: float
     phases_s: dict[str, float]
-    """Mean times from one update to the next: until half of the PNodes have the ``weights``, until the last of the ``microbatches`` is in a
-    sum, until the ``sums`` are added, and the ``update``."""
+    """Mean duration of the phases between two updates: until half of the PNodes have the ``weights``, until the last of the
+    ``microbatches`` is in a gradient sum, until the ``sums`` are reduced, and the optimizer's ``update``."""
     sent_bytes: dict[str, float]
-    """By kind of object, per PNode and step. Transfers that were broken off are not counted."""
+    """Bytes sent per PNode and step, by kind of object. Aborted transfers are not counted."""
     orchestrator_cores: float
-    """Seconds on the clock that its state machine and its placements take in a virtual second."""
+    """CPU seconds that the orchestrator's state machine and placement search use per virtual second."""
     lost: int
     """Number of PNodes that were replaced."""
     placements: int
@@ -122,7 +122,7 @@ class ScaleResult:
 
 @dataclass(slots=True)
 class _Worker:
-    """Microbatches one at a time, and everything else beside them, in order."""
+    """A PNode's data-parallel worker process, with two concurrent FIFO queues: microbatches, and all other tasks."""
 
     executor: CostModelExecutor
     microbatches: deque[e.Compute] = field(default_factory=deque)
@@ -131,23 +131,23 @@ class _Worker:
 
 @dataclass(slots=True)
 class _StepTimes:
-    """When something has happened in a step."""
+    """Virtual times at which the phases of one step ended."""
 
     applied_us: list[int] = field(default_factory=list)
-    """Its update, at each contributor."""
+    """Time at which each contributor applied the step's update."""
     credited_us: int = 0
     gathered_us: int = 0
     updated_us: int = 0
-    """At the updater that has finished last."""
+    """Time at which the last updater finished the optimizer step."""
 
 
 class ScaleWorld(Driver):
-    """See the module's docstring."""
+    """A simulated world that measures the throughput of data-parallel training with a cost model."""
 
     data: ThrottledDataService
 
     def __init__(self, setting: ScaleSetting, seed: int, clock: Callable[[], float] = lambda: 0.0) -> None:
-        """``clock``: the computing time of this process, in seconds. It influences nothing."""
+        """Build the world. ``clock`` returns the CPU seconds of this process, which are measured but influence nothing."""
         super().__init__(
             seed=seed,
             limits=setting.limits,
@@ -168,7 +168,7 @@ class ScaleWorld(Driver):
         self._workers: dict[str, _Worker] = {}
         self._times: dict[int, _StepTimes] = {}
         self._done_us: list[int] = []
-        """When the client has heard of each step."""
+        """Time at which each step was reported to the client."""
         self._counts: Counter[str] = Counter()
         self._sent: Counter[str] = Counter()
         self._orchestrator_s = 0.0
@@ -312,7 +312,7 @@ class ScaleWorld(Driver):
     # --- events and effects --------------------------------------------------------------------------------
 
     def line(self, process: Process | None, text: str, thing: Any = None) -> None:
-        """There is no trace."""
+        """Discard a trace entry, because this world keeps no trace."""
 
     def deliver(self, process: Process, event: e.Event) -> None:
         if process.machine is None:
@@ -336,7 +336,7 @@ class ScaleWorld(Driver):
         self._timed(self._setting.heartbeat_factor, self._arm, self._orchestrator)
 
     def _timed(self, times: int, work: Callable[..., Any], *arguments: Any) -> Any:
-        """Count it so many times as work of the orchestrator."""
+        """Call ``work``, and add ``times`` its duration to the orchestrator's CPU time."""
         begun = self._clock()
         result = work(*arguments)
         self._orchestrator_s += times * (self._clock() - begun)
@@ -414,5 +414,5 @@ def _capabilities(name: str, gflops: float, line: Bandwidth) -> m.Capabilities:
         hostname=name,
         features=tuple(FEATURES),
         contributing_class=_CLASS,
-        upload_limit_bytes_per_s=line.up_bytes_per_s,  # In place of a measurement, which adapters make.
+        upload_limit_bytes_per_s=line.up_bytes_per_s,  # In place of the I/O code's measurement.
     )

@@ -1,4 +1,4 @@
-"""Everything that a seed determines: the network, the recipe, the processes, and the faults that will happen."""
+"""Everything that a seed determines: the model, the recipe, the processes, and the faults that will happen."""
 
 from __future__ import annotations
 
@@ -18,11 +18,8 @@ from dcnr.session.recipe import Recipe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScenarioFault:
-    """``trigger``: ``step`` (opened), ``entry``, ``rollback`` or ``acquire`` (durable), or ``time``; ``when``: its number,
-    or microseconds.
-
-    ``first`` and ``second`` pick processes (modulo how many there are).
-    """
+    """One fault of a scenario. ``trigger``: ``step`` (opened), ``entry``, ``rollback`` or ``acquire`` (durable), ``token``, or ``time``;
+    ``when``: its number, or microseconds. ``first`` and ``second`` pick processes (modulo their number)."""
 
     kind: str
     trigger: str
@@ -56,7 +53,7 @@ class Scenario:
     store_quirks: StoreQuirks
     compute_us: tuple[int, int]
     keep_us: tuple[int, int]
-    """Time to write a state, from a few kilobytes to so many megabytes that steps pass meanwhile."""
+    """Range of the time to write a state to disk: from a few kilobytes to so many megabytes that steps pass meanwhile."""
     not_finite: bool
     faults: tuple[ScenarioFault, ...]
     scatter: bool
@@ -65,39 +62,39 @@ class Scenario:
     """Times at which a link breaks and can be opened again at once, which must only cost repeated messages."""
     limits: Limits
     second: Recipe | None = None
-    """Recipe of a second concurrent session with the same network on the same PNodes."""
+    """Recipe of a second concurrent session with the same model on the same PNodes."""
     apart: bool = False
     """Whether the second client uses another orchestrator first, which then owns the session."""
     clocks_ppm: tuple[int, ...] = ()
-    """Deviation of each process's monotonic clock, orchestrators first; empty = none."""
+    """Drift of each process's monotonic clock in parts per million, orchestrators first; empty = none."""
     unix_s: tuple[float, ...] = ()
     """Each orchestrator's wall clock at the start."""
     community: bool = False
-    """Whether PNodes obey signed epochs only."""
+    """Whether the processes form a community, in which PNodes only obey signed epochs."""
     trusted: int = 0
     """Number of PNodes, counted from the last one, that an operator of the community certifies."""
     released: bool = False
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
-    """Number of questions to another model, which the same PNodes answer."""
+    """Number of inference requests for another model, which the same PNodes serve."""
     liars: tuple[tuple[int, str], ...] = ()
-    """PNodes by number that misbehave on purpose, and how (:data:`dcnr.pnode.audit.misbehaving.KINDS`). No seed has any. Values that differ
-    from those of the undisturbed run are then no violation, but counted (``wrong`` in the stats)."""
+    """Index and kind (:data:`dcnr.pnode.audit.misbehaving.KINDS`) of each PNode that misbehaves on purpose. No seed has any by itself.
+    Values that differ from the oracle's are then no violation, but counted (``wrong`` in the stats)."""
 
     @property
     def recipes(self) -> tuple[Recipe, ...]:
-        """One per session."""
+        """The recipe of each session."""
         return (self.recipe,) if self.second is None else (self.recipe, self.second)
 
 
 def data_parallel(plan: Scenario) -> Scenario:
-    """The same with sessions whose microbatches any PNode may compute, and more of them."""
+    """Return the scenario with data-parallel sessions, which have four times as many microbatches."""
 
     def whole(recipe: Recipe) -> Recipe:
         count = recipe.microbatches * 4
         return replace(recipe, gradient_bits=8, microbatches=count, batch_size=recipe.rows * count)
 
-    # So that a few PNodes and a tiny model have slices, and trees of adders.
+    # Small limits, so that even a few PNodes and a tiny model get shards and reduction trees.
     draw = random.Random(f"adders {plan.recipe.seed}")
     limits = replace(
         plan.limits,
@@ -110,8 +107,8 @@ def data_parallel(plan: Scenario) -> Scenario:
 
 
 def with_contributor_faults(plan: Scenario) -> Scenario:
-    """:func:`data_parallel`, with more steps and PNodes. Some join late, leave or are slow for a time, and updaters are lost. Half of the
-    sessions have a delay."""
+    """Return the :func:`data_parallel` scenario with more steps and PNodes. Some join late, leave or straggle for a time, and updaters are
+    lost. Half of the sessions have a delay."""
     draw = random.Random(f"contributors {plan.recipe.seed}")
     pnodes, steps = plan.pnodes + draw.randint(0, 3), plan.recipe.steps * draw.choice((1, 1, 3))
     kinds = ("join", "leave", "slow", "updater")
@@ -130,7 +127,7 @@ def with_contributor_faults(plan: Scenario) -> Scenario:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Only:
-    """A part of a seed's scenario. As text: ``faults=0+3,pnodes=2,breaks=0``; '' = the complete scenario."""
+    """A subset of a seed's scenario, as given to ``--only``: ``faults=0+3,pnodes=2,breaks=0``; '' = the complete scenario."""
 
     faults: tuple[int, ...] | None = None
     """Indexes of the faults that happen."""
@@ -138,23 +135,23 @@ class Only:
     orchestrators: int | None = None
     steps: int | None = None
     breaks: int | None = None
-    """0 = no additional broken links."""
+    """0 turns off the scenario's additional link breaks."""
     habits: int | None = None
-    """0 = the store works without delays and failures."""
+    """0 turns off the store's quirks: failed calls, late writes and stale lists."""
     clocks: int | None = None
-    """0 = all clocks are exact."""
+    """0 turns off clock drift."""
     nonfinite: int | None = None
-    """0 = states are never large."""
+    """0 turns off the injection of non-finite weights."""
     second: int | None = None
-    """0 = one session only."""
+    """0 turns off the second session."""
     questions: int | None = None
-    """0 = nobody asks a model."""
+    """Upper limit on the number of inference requests."""
     contributors: int | None = None
-    """1 = the part is one of the :func:`with_contributor_faults` scenario."""
+    """1 selects the data-parallel variant of the scenario, :func:`with_contributor_faults`."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
-        """Raises :class:`UsageError`."""
+        """Parse the text of ``--only``. Raises :class:`UsageError`."""
         values: dict[str, Any] = {}
         for part in filter(None, text.split(",")):
             name, _, value = part.partition("=")
@@ -177,7 +174,7 @@ class Only:
         return ",".join(shown)
 
     def of(self, plan: Scenario) -> Scenario:
-        """Never more than the scenario has."""
+        """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
         plan = with_contributor_faults(plan) if self.contributors else plan
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
@@ -198,7 +195,7 @@ class Only:
         )
 
     def smaller(self, plan: Scenario) -> Iterator[Only]:
-        """All parts with one element less, the most informative first. ``plan``: the complete scenario."""
+        """Yield the subsets that are one element smaller, the most informative first. ``plan``: the complete scenario."""
         now = self.of(plan)
         kept = tuple(range(len(now.faults))) if self.faults is None else self.faults
         if kept:
@@ -235,11 +232,11 @@ KINDS = {
     "crash": 6, "orchestrator": 3, "pause": 3, "pause_orchestrator": 1, "break": 4, "cut": 2, "cut_orchestrator": 2,
     "store": 2, "compute": 2, "leave": 2, "stop": 1, "stop_resume": 2, "damage": 1,
 }  # fmt: skip
-"""Kinds of faults and how often each is drawn."""
+"""Kinds of faults, with the relative frequency of each."""
 
 
 def _branching() -> Graph:
-    """Two costs, a shared trunk, an explicit broadcast, and a frozen branch."""
+    """Build a model with two losses, a shared trunk, an explicit broadcast, and a frozen branch."""
     graph = Graph("branching")
     x = graph.input("x", [4], "float32")
     trunk = graph.relu(graph.linear(x, out_dim=4, id="trunk"), id="trunk_relu")
@@ -280,7 +277,7 @@ def _random(draw: random.Random) -> Graph:
 
 
 def _network(draw: random.Random) -> tuple[Definition, int]:
-    """A definition, and the context of its dataset (0 for columns)."""
+    """Draw a model definition, and the context length of its dataset (0 for columns)."""
     kind = draw.choice(("mlp", "gpt", "branching", "random", "random"))
     if kind == "gpt":
         graph = gpt(layers=draw.randint(1, 3), dim=4, heads=1, vocab=8, context=4, dropout=draw.choice((0.0, 0.1)))
@@ -292,7 +289,7 @@ def _network(draw: random.Random) -> tuple[Definition, int]:
 
 
 def scenario(seed: int) -> Scenario:
-    """A pure function of the seed."""
+    """Draw the scenario of a seed, as a pure function of it."""
     draw = random.Random(f"scenario {seed}")
     definition, context = _network(draw)
     microbatches = draw.choice((1, 1, 2, 2, 3, 4))
@@ -367,7 +364,7 @@ def scenario(seed: int) -> Scenario:
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:
-    """In every sixth seed with enough memory, the PNodes also answer questions, and up to three times one is killed that does."""
+    """Add inference requests in every sixth seed with enough memory, and up to three kills of a replica that is serving one."""
     draw = random.Random(f"questions {seed}")
     if plan.community or plan.memory_share or draw.random() >= 1 / 6:
         return plan
@@ -379,7 +376,7 @@ def _inference_requests(seed: int, plan: Scenario) -> Scenario:
 
 
 def _columns(seed: int, plan: Scenario) -> Scenario:
-    """In every third seed without text, each session reads other columns than the network's file names."""
+    """In every third seed without text, make each session read other columns than the model file names."""
     draw = random.Random(f"columns {seed}")
     if plan.context or draw.random() >= 1 / 3:
         return plan
@@ -452,7 +449,7 @@ def _leavers(seed: int, plan: Scenario) -> Scenario:
 
 
 def _store(seed: int, plan: Scenario) -> Scenario:
-    """Different behaviours of stores, each for a third of the seeds."""
+    """Add late writes, stale lists and read-only periods to the store, each in a third of the seeds."""
     draw = random.Random(f"store {seed}")
     ghosts, lags, closes = (draw.random() < 1 / 3 for _ in range(3))
     habits = replace(
@@ -466,8 +463,8 @@ def _store(seed: int, plan: Scenario) -> Scenario:
 
 
 def _split_brain(seed: int, plan: Scenario) -> Scenario:
-    """Two orchestrators that believe each other to be dead: the owner is paused or loses the store while its PNodes still reach it,
-    and the same happens to its successor when the first one is back."""
+    """Add a split brain: the owner is paused or loses the store while its PNodes still reach it, and the same happens to its successor when
+    the first one is back."""
     draw = random.Random(f"duel {seed}")
     if plan.orchestrators == 1 or draw.random() < 2 / 3:
         return plan
@@ -504,7 +501,7 @@ def _clocks(seed: int, plan: Scenario) -> Scenario:
 
 
 def _failover(draw: random.Random) -> tuple[ScenarioFault, ...]:
-    """An owner dies, and there are further faults during the takeover."""
+    """Draw two faults: the owner dies, and another fault hits during the failover."""
     first = replace(
         _fault(draw, 3), kind="orchestrator", trigger="step", duration_us=draw.randint(6_000_000, 15_000_000)
     )

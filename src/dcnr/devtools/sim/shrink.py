@@ -10,12 +10,12 @@ from dcnr.devtools.sim.run import SeedResult, run_seed
 from dcnr.devtools.sim.scenario import ScenarioFault, scenario
 
 RUNS = 100
-"""Largest number of parts that are tried, at about a tenth of a second each."""
+"""Most subsets of a scenario that are tried, at about a tenth of a second each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shrunk:
-    """The smallest part found. ``runs``: how many were tried."""
+    """The smallest subset of a seed that still fails, and the number of ``runs`` that the search took."""
 
     outcome: SeedResult
     faults: tuple[ScenarioFault, ...]

@@ -56,24 +56,24 @@ from dcnr.session.tokens import check, writer
 Callback = Callable[[Any], None]
 StoreCall = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
-"""Of a dataset: shape without the row axis, and dtype, by name."""
+"""Shape of one example and dtype, for each column of a dataset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreQuirks:
-    """Unusual behaviour that a store is allowed to have."""
+    """Anomalies that a correct object store may show: failed calls, late ("ghost") writes and stale lists."""
 
     failure_share: float = 0.0
     """Share of calls that fail although the store is available."""
     ghost_share: float = 0.0
-    """Share of creates and hints that report a failure and are carried out up to ``ghost_us`` later."""
+    """Share of creates and lease writes that report a failure but take effect up to ``ghost_us`` later."""
     ghost_us: int = 0
     list_lag_us: int = 0
     """Lists may miss objects that were created within this time, and contain objects that were deleted within it."""
 
 
 class Store:
-    """The durable objects and the running calls."""
+    """The simulated object store: its durable objects, and calls with random delays and failures."""
 
     def __init__(self, world: Timeline, delay_us: tuple[int, int], quirks: StoreQuirks, seed: int = 0) -> None:
         self._world = world
@@ -111,13 +111,13 @@ class Store:
         return self._quirks.failure_share > 0 and self._world.random.random() < self._quirks.failure_share
 
     def _ghost_us(self) -> int:
-        """Delay of a write whose caller gets an error at once; 0 = a normal write."""
+        """Draw the delay of a ghost write, whose caller gets an error at once; 0 = a normal write."""
         if self._quirks.ghost_share == 0 or self._chance.random() >= self._quirks.ghost_share:
             return 0
         return self._chance.randint(1, self._quirks.ghost_us)
 
     def create(self, owner: Process, key: str, data: bytes, answer: Callback) -> None:
-        """``answer`` gets ``None`` (created), the bytes that are there, or a reason as ``str`` (outcome unknown)."""
+        """Create an object if absent. ``answer`` gets ``None`` (created), the existing bytes, or a reason as ``str`` (outcome unknown)."""
         if self.read_only:
             self._world.after(self._delay(), lambda: answer("the store takes no writes"))
             return
@@ -170,7 +170,7 @@ class Store:
         self._deleted_us[key] = self._world.now_us
 
     def listed(self, prefix: str) -> tuple[str, ...]:
-        """Names with a prefix, ascending, as in a current list."""
+        """Return the sorted keys with a prefix, as a list call would now: possibly stale."""
         names = {k for k in self.objects if k.startswith(prefix)}
         lag_us = self._quirks.list_lag_us
         if lag_us:
@@ -188,7 +188,7 @@ class Store:
         return tuple(sorted(names))
 
     def get(self, caller: Process, key: str, answer: Callback) -> None:
-        """``answer`` gets bytes, ``None`` (nothing there) or a reason as ``str``."""
+        """Read an object. ``answer`` gets its bytes, ``None`` (missing) or the reason of a failure as ``str``."""
         fails = self.fails(caller)
         result: list[Any] = [None]
         delay = self._delay()
@@ -214,7 +214,7 @@ class Store:
         self._world.after(self._delay(), land)
 
     def hint(self, owner: Process, key: str, data: bytes, then: Callable[[str], None] = lambda reason: None) -> None:
-        """``then`` gets the reason of a failure, or ''."""
+        """Overwrite an object such as a lease. ``then`` gets the reason of a failure, or ''."""
         if self.read_only:
             self._world.after(0, lambda: then("it is read-only"))
             return
@@ -233,7 +233,7 @@ class Store:
             self._world.after(self._delay(), land)
 
     def damage(self, key: str, missing: bool) -> None:
-        """A fault that deletes or changes an object."""
+        """Inject a fault: delete an object, or flip one of its bits."""
         self.damaged.add(key)
         if missing:
             self._remove(key)
@@ -247,7 +247,7 @@ class Store:
 
 
 class StoreEffects:
-    """An orchestrator's store effects as events."""
+    """Performs an orchestrator's store effects on the simulated store, and delivers their results as events."""
 
     def __init__(self, world: Timeline, store: Store) -> None:
         self._world = world
@@ -313,7 +313,7 @@ class StoreEffects:
 
 
 def _outcome(result: bytes | str | None) -> bytes | None:
-    """Raises :class:`StoreUnavailable` for a reason."""
+    """Return the result of a store call. Raises :class:`StoreUnavailable` if it is the reason of a failure."""
     if isinstance(result, str):
         raise StoreUnavailable(result)
     return result
@@ -324,7 +324,7 @@ _TRY_AGAIN_US = 300_000
 
 @dataclass(frozen=True, slots=True)
 class TransientFailure:
-    """A temporary failure: the adapter tries again until its time is over."""
+    """A transient failure of a transfer, which is retried until its deadline."""
 
     reason: str
 
@@ -333,7 +333,7 @@ _BROKEN = TransientFailure("the connection broke")
 
 
 class DataService:
-    """Serves rows and objects for an orchestrator's tokens. Answers are values, or reasons as ``str``."""
+    """The simulated data service: transfers examples and objects against access tokens. Results are values, or failure reasons as ``str``."""
 
     def __init__(
         self,
@@ -343,7 +343,7 @@ class DataService:
         columns: Columns,
         on_kept: Callable[[Process, SessionId], None],
     ) -> None:
-        """``on_kept`` is called with a PNode and the session whose state it has received from another one."""
+        """Create the service. ``on_kept`` is called with a replica holder and the session whose state it has received."""
         self._world = world
         self._store = store
         self._network = network
@@ -351,7 +351,7 @@ class DataService:
         self._on_kept = on_kept
         self._flows = Flows()
         self._uploads: set[tuple[str, int, int]] = set()
-        """Those in progress: process, its life, and the id of the effect."""
+        """Uploads in progress, as (process, life, id of the effect)."""
 
     def _call(
         self,
@@ -362,8 +362,8 @@ class DataService:
         once: bool = False,
         active: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``serve`` runs at the process that is asked; ``end`` makes the event at the one that asks. ``once``: there is
-        no second try. ``wanted``: whether the call has not been stopped."""
+        """Simulate an RPC with retries. ``serve`` runs at the callee; ``end`` makes the caller's event. ``once``: do not retry. ``active``:
+        whether the call has not been canceled."""
         world, life = self._world, process.life
         target = world.by_peer.get(peer)
         give_up_us = world.now_us + int(world.limits.transfer_timeout_s * 1e6)
@@ -410,7 +410,7 @@ class DataService:
         return outcome
 
     async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
-        """Whether an object has crossed the lines. That takes no time here; see :mod:`dcnr.devtools.sim.bandwidth`."""
+        """Transfer an object and return whether it arrived. That takes no time here, unlike in :mod:`dcnr.devtools.sim.bandwidth`."""
         return True
 
     def _pause(self, delay_us: int) -> Asked[None]:
@@ -455,7 +455,7 @@ class DataService:
             self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
 
     def _object(self, process: Process, effect: Download | Obtain) -> Callable[[Process], Flow[Any]]:
-        """What serves it, at a PNode or from the store."""
+        """Return the handler that serves a download, from another PNode's home or from the store."""
         session, sha256, token = effect.session, effect.sha256, effect.token
 
         async def serve(service: Process) -> Any:

@@ -1,4 +1,4 @@
-"""A simulated store behind the port of real ones, for code that runs on :mod:`dcnr.devtools.sim.loop`."""
+"""The simulated store behind the async interface of real stores, for code that runs on :mod:`dcnr.devtools.sim.loop`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreUnavailable
 from dcnr.ids import Sha256
 
 _ATTEMPTS = 3
-"""Like the adapter for S3, this one repeats a failed call."""
+"""Attempts per call, because the S3 backend also retries failed calls."""
 
 
 class AsyncStore:
@@ -59,7 +59,7 @@ class AsyncStore:
         return Sha256(hashlib.sha256(await self.get(key)).hexdigest())
 
     async def signed_get(self, key: str, valid_s: float) -> None:
-        """It offers no addresses."""
+        """Return no presigned URL, because the simulated store has none."""
 
     async def put_hint(self, key: str, data: bytes) -> None:
         self._store.hint(self._process, key, data)

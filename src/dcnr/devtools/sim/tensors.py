@@ -1,4 +1,4 @@
-"""The simulated table of values. It checks that every reference is released exactly once, and records its origin."""
+"""The simulated table of tensor handles. It checks that every reference is released exactly once, and records its origin."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def tensor_bytes(shape: tuple[int, ...], dtype: str) -> int:
 
 
 class HandleTable:
-    """Values by handle, each with a count, a size and its origin."""
+    """Values by handle, each with a reference count, a size and its origin."""
 
     def __init__(self) -> None:
         self._next = 1
@@ -57,7 +57,7 @@ class HandleTable:
             self.held_bytes -= self._notes.pop(handle)[1]
 
     def live(self) -> list[str]:
-        """A readable list of the remaining values."""
+        """Describe the handles that have not been released."""
         return [f"{h}: {self._notes[h][0]} x{n}" for h, n in self._counts.items()]
 
     def values(self) -> list[Any]:

@@ -1,4 +1,4 @@
-"""Virtual time, the processes that live in it, and the trace: what the simulated network, store and checkers use of the world."""
+"""The core of a simulated world: virtual time, the list of processes, and the trace."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def trace_line(entry: TraceEntry) -> str:
 
 
 class Timeline(ABC):
-    """One heap of events and one random generator."""
+    """Discrete-event scheduler with one event heap, one seeded random generator, and the trace."""
 
     def __init__(self, seed: int, limits: Limits, trace: bool) -> None:
         self.random = random.Random(seed)
@@ -49,7 +49,7 @@ class Timeline(ABC):
         heapq.heappush(self._heap, (max(time_us, self.now_us), self._order, act))
 
     def after(self, delay_us: int, act: Callable[[], None], process: Process | None = None) -> None:
-        """Schedule a call. With ``process`` it only happens in the same life, and after a pause of the process."""
+        """Schedule a call. With ``process``, it is dropped if the process has stopped meanwhile, and deferred while it is paused."""
         if process is None:
             self.at_us(self.now_us + delay_us, act)
             return
@@ -57,7 +57,7 @@ class Timeline(ABC):
         self.at_us(self.now_us + delay_us, lambda: self.on(process, act, life))
 
     def on(self, process: Process, act: Callable[[], None], life: int | None = None) -> None:
-        """Call something for a process now, or after its pause."""
+        """Run ``act`` now, or when the paused process resumes. It is dropped if the process is dead or in another ``life``."""
         if process.machine is None or (life is not None and process.life != life):
             return
         if process.paused:
@@ -100,7 +100,7 @@ class Timeline(ABC):
         """Pass one event to the state machine and perform its effects. Raises :class:`~dcnr.devtools.sim.violation.Violation`."""
 
     def request(self, process: Process, message: Any, reply: Reply, *, local: bool = False) -> int:
-        """A call arrives at an orchestrator. Returns its id."""
+        """Deliver a client's call to an orchestrator. Returns the id of the request."""
         self._requests += 1
         id = self._requests
         process.requests[id] = reply

@@ -10,7 +10,7 @@ from typing import Any, cast
 from dcnr.ids import Incarnation
 from dcnr.machine import TensorRef
 
-# The last ones are of no interest in most sessions, whose traces must stay the same.
+# Fields that traces omit. The last ones are of no interest in most sessions, whose traces must stay the same.
 _LEFT_OUT = frozenset(
     {"session", "data", "definition", "record", "token", "neighbours", "placement", "network", "recipe", "problem"}
     | {"relay", "reasons"}
@@ -25,7 +25,7 @@ def _names(kind: Hashable) -> tuple[str, ...]:
 
 
 def brief(thing: Any, depth: int = 0) -> str:
-    """``Send(peer=1a2b, message=Done(step=3, ...))``."""
+    """Format an event, effect or message for the trace, such as ``Send(peer=1a2b, message=Done(step=3, ...))``."""
     if isinstance(thing, str):
         return thing[:8] if len(thing) in (32, 64) else thing[:_LONG]
     if thing is None or isinstance(thing, bool | int | float):

@@ -1,4 +1,4 @@
-"""A broken invariant."""
+"""The exception for a violated invariant of the simulator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The size of messages on a line, computed without protobuf, which would take most of the time of a simulation."""
+"""Wire sizes of messages, computed without protobuf, which would take most of the time of a simulation."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 from dcnr.protocol.base import Signed
 
 FRAMING_BYTES = 88
-"""What every message costs beside its own bytes: gRPC 5, HTTP/2 9, TLS 22, TCP and IPv4 52."""
+"""Framing overhead of every message: gRPC 5, HTTP/2 9, TLS 22, TCP and IPv4 52."""
 
 
 def wire_bytes(message: Any) -> int:
-    """Bytes on the line of a message that is sent as a frame of a link, whose field number is above 15."""
+    """Return the wire size of a message that is sent as a frame of a link, whose field number is above 15."""
     return 1 + _delimited(encoded_bytes(message)) + FRAMING_BYTES
 
 
@@ -48,7 +48,7 @@ def _length(value: Any) -> int:
 
 @lru_cache(1 << 16)
 def _signed_bytes(signed: Signed) -> int:
-    """Records are sent again and again."""
+    """Return the encoded size of a signed record. It is cached, because records are sent repeatedly."""
     return encoded_bytes(signed)
 
 

@@ -45,10 +45,9 @@ class KernelError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Saved:
-    """The data that forward keeps for backward, per VNode: the weights that it read, and a digest."""
+    """Activations that a segment's forward pass saves for backward: per VNode, the weights that it read and a digest."""
 
     oracle: Oracle
-    """Its session's."""
     segment: Segment
     step: int
     microbatch: int
@@ -57,12 +56,12 @@ class Saved:
 
 
 def _deviation(ours: Digest, theirs: Digest) -> Deviation:
-    """Equal results have equal sketches, others do not."""
+    """Compare two digests as an auditor compares tensors: equal ones have no error and equal sketches, others do not."""
     return Deviation(error=0.0 if ours == theirs else math.inf, sketch=(float(int(ours[:8], 16)),) * SKETCH)
 
 
 class Executor:
-    """One per process life. ``oracles``: one per session, which differ by seed; the checks compare with them."""
+    """Simulated executor of pipeline tasks, new at each start of a process. It checks them against ``oracles``, one per session seed."""
 
     def __init__(
         self,
@@ -72,7 +71,7 @@ class Executor:
         *,
         all_honest: bool = True,
     ) -> None:
-        """``all_honest`` False: a PNode of the world misbehaves on purpose, so weights may differ from those of the oracles."""
+        """Create the executor. Without ``all_honest``, some PNode misbehaves on purpose, so weights may differ from the oracle's."""
         self._table = table
         self._all_honest = all_honest
         self._oracles = {oracle.recipe.seed: oracle for oracle in oracles}
@@ -80,11 +79,10 @@ class Executor:
         self._valid_targets: dict[tuple[int, VNodeId], int] = {}
 
     def _oracle_by(self, recipe: Recipe) -> Oracle:
-        """Of the session that this recipe trains."""
         return self._oracles[recipe.seed]
 
     def oracle_of(self, task: Task) -> Oracle | None:
-        """Of the session that a task is for; ``None`` where it names none."""
+        """Return the oracle of a task's session; ``None`` if the task names no session."""
         if isinstance(task, Backward):
             saved = self._table.get(task.saved)
             assert isinstance(saved, Saved)
@@ -106,7 +104,7 @@ class Executor:
                 return [t.handle for t in (*ours, *theirs)]
 
     def execute(self, task: Task) -> Any:
-        """Raises :class:`KernelError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
+        """Run a task. Raises :class:`KernelError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
         match task:
             case Load():
                 return self._load(task)
@@ -150,7 +148,7 @@ class Executor:
         return Loaded(state=self._table.put(state, f"state {task.vnode}", info.parameter_bytes), sha256=sha256)
 
     def _states(self, states: States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
-        """``oracle``: whose session they must be of; ``None`` = of one, whichever it is."""
+        """Resolve state handles, and check that all belong to ``oracle``'s session; with ``None``, to any single session."""
         by_vnode: dict[VNodeId, State] = {}
         for vnode, handle in states:
             state = self._table.get(handle)
@@ -364,10 +362,10 @@ class Executor:
 
 
 def state_sha256(state: State) -> Sha256:
-    """Of its object."""
+    """Return the hash of a state's serialized object."""
     return Sha256(hashlib.sha256(state.to_bytes()).hexdigest())
 
 
 def _measures(tensors: tuple[TensorRef, ...]) -> tuple[TensorMeasure, ...]:
-    """Digests have no size."""
+    """Return a norm of 1 for each tensor, because digests have no magnitude."""
     return tuple(TensorMeasure(norm=1.0) for _ in tensors)

@@ -27,12 +27,12 @@ from dcnr.ids import SessionId, Sha256
 from dcnr.pnode.data_parallel import tasks
 
 STORM = 5_000
-"""Number of events of one process within a tenth of a second that shows an endless loop."""
+"""Number of events of one process within 100 ms above which an endless loop is assumed."""
 _STORM_US = 100_000
 
 
 class World(Driver):
-    """See the module's docstring. Build it, add processes, :meth:`run`."""
+    """The simulated network of one seed, with hash-chain executors and invariant checkers. Build it, add processes, then :meth:`run`."""
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class World(Driver):
             self._arm(process)
 
     def blame(self, process: Process, violation: Violation) -> Violation:
-        """Add time and process, once."""
+        """Return the violation with the time and the process in its message, unless it already has them."""
         if violation.args and str(violation.args[0]).startswith("t="):
             return violation
         located = Violation(violation.invariant, violation.text)
@@ -227,7 +227,7 @@ class World(Driver):
         return process.executor
 
     def _compute(self, process: Process) -> None:
-        """One worker: tasks in the order given, one at a time."""
+        """Start the next task of the process's worker thread, which runs tasks in order, one at a time."""
         if process.computing or not process.queue:
             return
         process.computing = True
@@ -259,7 +259,7 @@ class World(Driver):
         self.after(delay, finish, process)
 
     def _run_model(self, process: Process, task: int, what: Any) -> None:
-        """Microbatches one at a time, and everything else beside them, in order."""
+        """Schedule a data-parallel task. Microbatches run one at a time; other tasks run concurrently with them, in order."""
         if isinstance(what, tasks.Microbatch):
             process.queued_microbatches.append((task, what))
             self._model_microbatch(process)
