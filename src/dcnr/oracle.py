@@ -220,9 +220,9 @@ class Trainer:
             taken[name] = made.reshape(len(made), *column.shape)
         for remark in choice.remarks:
             logger.warning(remark)
-        found = applied(definition, choice.columns)
-        names = {old.column: new.column for old, new in zip(definition.inputs, found.inputs, strict=True)}
-        names |= {old.target: new.target for old, new in zip(definition.costs, found.costs, strict=True)}
+        mapped = applied(definition, choice.columns)
+        names = {old.column: new.column for old, new in zip(definition.inputs, mapped.inputs, strict=True)}
+        names |= {old.target: new.target for old, new in zip(definition.costs, mapped.costs, strict=True)}
         return ArrayRows(taken | {name: taken[column] for name, column in names.items() if column in taken})
 
     def _take(self, source: RowSource, rows: Sequence[int]) -> dict[str, Tensor]:
@@ -239,11 +239,11 @@ class Trainer:
 
     def _valid(self, batch: Sequence[Mapping[str, Tensor]]) -> tuple[int, ...]:
         """Returns the number of targets of each cost that count in the loss, over the complete step."""
-        found = []
+        counts = []
         for cost in self.network.definition.costs:
             info = self.network.vnodes[cost.node_id]
-            found.append(sum(valid_targets(info.node.type, info.settings, columns[cost.target]) for columns in batch))
-        return tuple(found)
+            counts.append(sum(valid_targets(info.node.type, info.settings, columns[cost.target]) for columns in batch))
+        return tuple(counts)
 
     def _forward(
         self, columns: Mapping[str, Tensor], valid: tuple[int, ...], *, step: int, first_row: int, training: bool

@@ -260,8 +260,8 @@ PLANTED = (
     _bug(
         "a network that a put of unknown outcome has created is taken for a damaged one",
         CLIENTS,
-        "if found not in (None, message.definition):",
-        "if found is not None:",
+        "if existing not in (None, message.definition):",
+        "if existing is not None:",
         "ClientView",
     ),
     _bug(

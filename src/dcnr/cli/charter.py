@@ -411,15 +411,15 @@ def _ids(given: Keys, option: str) -> tuple[str, ...]:
     """Parses the keys or ids of a repeatable, comma-separated option. Raises :class:`UsageError`."""
     from dcnr.trust.charter import is_id
 
-    ids = [one for text in given or () for one in parse_names(text.lower())]
-    for one in ids:
-        if not is_id(one):
+    ids = [item for text in given or () for item in parse_names(text.lower())]
+    for item in ids:
+        if not is_id(item):
             where = "`dcnr model list --json` and `dcnr data list --json` print ids"
             if option.endswith(("governor", "producer", "operator")):
                 where = "`dcnr identity show` prints the key of the person who types it"
             elif option.endswith("orchestrator"):
                 where = "`dcnr identity show --home FOLDER` prints that of an orchestrator"
-            raise UsageError(f"{option}: expected 64 hexadecimal characters, found {one!r}: {where}")
+            raise UsageError(f"{option}: expected 64 hexadecimal characters, found {item!r}: {where}")
     return tuple(dict.fromkeys(ids))
 
 

@@ -66,9 +66,9 @@ def _running(note: Any) -> UpNote | None:
 
     try:
         started = note.get("process_started", note.get("process_created"))
-        found = UpNote(address=str(note["address"]), pid=int(note["pid"]), home=Path(note["home"]), started=started)
+        running = UpNote(address=str(note["address"]), pid=int(note["pid"]), home=Path(note["home"]), started=started)
         # Process ids are reused; an id together with the start time is unique.
-        return found if is_start_of(found.pid, started) else None
+        return running if is_start_of(running.pid, started) else None
     except (ValueError, KeyError, TypeError, AttributeError, psutil.Error):
         return None
 

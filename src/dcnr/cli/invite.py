@@ -140,13 +140,13 @@ def show(
         warn("No machine has joined by this invite.")
 
 
-def _state(one: InviteInfo, now_unix_s: float) -> str:
+def _state(info: InviteInfo, now_unix_s: float) -> str:
     """Returns the reason why an invite can no longer be used, or '' if it is valid."""
-    if one.revoked:
+    if info.revoked:
         return "no: revoked"
-    if one.until_unix_s < now_unix_s:
-        return f"no: ended {moment(one.until_unix_s)}"
-    return "no: used up" if one.joined >= one.uses else ""
+    if info.until_unix_s < now_unix_s:
+        return f"no: ended {moment(info.until_unix_s)}"
+    return "no: used up" if info.joined >= info.uses else ""
 
 
 @app.command("revoke")

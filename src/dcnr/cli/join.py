@@ -215,12 +215,12 @@ def _page(address: str, folder: Path) -> Iterator[DashboardOptions]:
 
     variables = dict(os.environ)  # The PNode sets some for its number of threads.
     with listening(address) as listener:
-        found = address_of(address, listener)
-        say(f"this machine's dashboard is at http://{found}/")
+        http_at = address_of(address, listener)
+        say(f"this machine's dashboard is at http://{http_at}/")
 
         def restart(memory_bytes: int, threads: int) -> None:
             memory = f"{round(memory_bytes / 2**20)}MiB"
-            options = {"home": folder, "memory": memory, "threads": threads, "http": found}
+            options = {"home": folder, "memory": memory, "threads": threads, "http": http_at}
             sys.stdout.flush()
             arguments = (f"--{name}={value}" for name, value in options.items())
             os.execve(sys.executable, [sys.executable, "-P", "-m", "dcnr.cli.main", "join", *arguments], variables)
@@ -245,14 +245,14 @@ def _kept(folder: Path) -> dict[str, Any]:
     """The options of earlier starts with this home. Raises :class:`UsageError` if they are damaged."""
     path = folder / _KEPT_FILE
     try:
-        found = json_module.loads(path.read_bytes())
+        saved = json_module.loads(path.read_bytes())
     except FileNotFoundError:
         return {}
     except ValueError as error:
         raise UsageError(
             f"{path}, which has the options of earlier starts, is damaged: --defaults forgets them"
         ) from error
-    return dict(found)
+    return dict(saved)
 
 
 def _keep(folder: Path, options: dict[str, Any]) -> None:
@@ -281,7 +281,7 @@ def _on_lan() -> Invite:
             "extra `lan`"
         )
     if len(communities) > 1:
-        lines = "\n".join(f"  dcnr join '{found.invite}'    # {found.name}" for found in communities)
+        lines = "\n".join(f"  dcnr join '{each.invite}'    # {each.name}" for each in communities)
         raise UsageError(f"there are {len(communities)} communities on the local network. Choose one:\n{lines}")
     say(f"found {communities[0].name!r}")
     return communities[0].invite

@@ -94,13 +94,13 @@ def list_networks(network: NetworkOption = None, json: JsonOption = False) -> No
         models = {info.network: {key: getattr(info, key) for key in keys} for info in infos}
         for facts in models.values():
             print_json(facts)
-        for one in releases:
-            print_json({**models.get(one.release.network, {}), **release.release_facts(one)})
+        for entry in releases:
+            print_json({**models.get(entry.release.network, {}), **release.release_facts(entry)})
         return
 
     def name(network: str, generated: str) -> str:
         """Returns a model's display name. Several imports, such as a base model and its instruction-tuned version, can share a model."""
-        imported = (one.model_name for one in releases if one.release.network == network and one.model_name)
+        imported = (entry.model_name for entry in releases if entry.release.network == network and entry.model_name)
         return ", ".join(dict.fromkeys(imported)) or generated
 
     print_table(
@@ -237,13 +237,13 @@ def types(
         else:
             _print_keys(COMMON_KEYS)
     else:
-        found = find_type(name)
-        if isinstance(found, str):
-            raise UsageError(found)
+        node_type = find_type(name)
+        if isinstance(node_type, str):
+            raise UsageError(node_type)
         if json:
-            print_json(as_data(found))
+            print_json(as_data(node_type))
         else:
-            _print_type(found)
+            _print_type(node_type)
 
 
 def _print_type(kind: NodeType) -> None:

@@ -141,15 +141,15 @@ def nodes(
     def remark(text: str) -> None:
         say(printable(names.in_text(text)))
 
-    computing = Counter(one.session for info in infos for one in info.contributions if one.computes)
+    computing = Counter(part.session for info in infos for part in info.contributions if part.computes)
     for session, count in computing.items():
         say(f"{count} PNode{'s compute' if count > 1 else ' computes'} microbatches of session {session[:8]}")
         if updaters := [i.descriptor.peer for i in infos if any(entry.startswith(session) for entry in i.vnodes)]:
             how = "each update its weights" if len(updaters) > 1 else "updates its weights alone"
             remark(f"  {' and '.join(f'PNode {peer}' for peer in updaters)} {how}")
-        for one in (one for info in infos for one in info.contributions if one.session == session):
-            if one.second_updater:
-                remark(f"  {one.second_updater}")
+        for part in (part for info in infos for part in info.contributions if part.session == session):
+            if part.second_updater:
+                remark(f"  {part.second_updater}")
     for info in present:
         if info.upload_source and Verbose.on:
             remark(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")
@@ -158,10 +158,10 @@ def nodes(
             remark(f"PNode {info.descriptor.peer} is {group}")
         for serving in info.servings:
             remark(f"PNode {info.descriptor.peer} is {answering(serving)}")
-        for one in info.contributions:
-            if not one.computes:
+        for part in info.contributions:
+            if not part.computes:
                 remark(
-                    f"PNode {info.descriptor.peer} computes no microbatches of session {one.session[:8]}: {one.state}"
+                    f"PNode {info.descriptor.peer} computes no microbatches of session {part.session[:8]}: {part.state}"
                 )
         if info.quarantine and not info.excluded:
             until = moment(time.time() + info.quarantine_s)

@@ -382,16 +382,16 @@ def compare(
         raise UsageError(f"expected from 2 to {len(MARKS)} sessions, found {len(sessions)}")
     with open_client(network) as net:
         runs = [_read(net.session(session)) for session in sessions]
-    names = dict.fromkeys(name for one in runs for name in one.settings)
-    settings = {name: [one.settings.get(name) for one in runs] for name in names}
+    names = dict.fromkeys(name for run in runs for name in run.settings)
+    settings = {name: [run.settings.get(name) for run in runs] for name in names}
     differ = {name: values for name, values in settings.items() if any(value != values[0] for value in values)}
     if json:
-        curves = [{**one.results, "losses": [loss for _, loss in sorted(one.losses.items())]} for one in runs]
+        curves = [{**run.results, "losses": [loss for _, loss in sorted(run.losses.items())]} for run in runs]
         print_json({"differ": differ, "sessions": curves})
         return
-    results = {name: [one.results[name] for one in runs] for name in runs[0].results}
+    results = {name: [run.results[name] for run in runs] for name in runs[0].results}
     print_table(
-        ("", *(f"{mark}: {one.title}" for mark, one in zip(MARKS, runs, strict=False))),
+        ("", *(f"{mark}: {run.title}" for mark, run in zip(MARKS, runs, strict=False))),
         [
             ("model" if name == "network" else name, *map(_shown, values))
             for name, values in (results | differ).items()
@@ -401,7 +401,7 @@ def compare(
     if not differ:
         say("all settings are equal")
     width = min(shutil.get_terminal_size().columns, CHART_COLUMNS_MOST)
-    for line in ("", "loss", *draw([one.losses for one in runs], width=width, height=CHART_LINES)):
+    for line in ("", "loss", *draw([run.losses for run in runs], width=width, height=CHART_LINES)):
         say(line)
 
 

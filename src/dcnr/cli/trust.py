@@ -132,16 +132,16 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     with open_client(network) as net:
         known = net.certificates()
         mine = not known.certificates and is_operator(net)
-    certificates = sorted(known.certificates, key=lambda one: (not one.valid, one.until_unix_s, one.subject))
+    certificates = sorted(known.certificates, key=lambda info: (not info.valid, info.until_unix_s, info.subject))
     if json:
-        for one in certificates:
+        for info in certificates:
             print_json(
                 {
-                    "subject": one.subject,
-                    "kind": _kind(one.subject),
-                    "operator": one.operator,
-                    "until_unix_s": one.until_unix_s,
-                    "valid": one.valid,
+                    "subject": info.subject,
+                    "kind": _kind(info.subject),
+                    "operator": info.operator,
+                    "until_unix_s": info.until_unix_s,
+                    "valid": info.valid,
                 }
             )
         return
@@ -153,12 +153,12 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
         ("subject", "kind", "operator", "trusted"),
         (
             (
-                one.subject[:12],
-                _kind(one.subject),
-                f"{one.operator[:12]}{' (you)' * (one.operator == me)}",
-                _state(one, known.unix_s),
+                info.subject[:12],
+                _kind(info.subject),
+                f"{info.operator[:12]}{' (you)' * (info.operator == me)}",
+                _state(info, known.unix_s),
             )
-            for one in certificates
+            for info in certificates
         ),
     )
 
@@ -195,13 +195,13 @@ def _name(subject: str) -> str:
     return f"PNode {subject[:12]} is"
 
 
-def _state(one: CertificateInfo, now_unix_s: float) -> str:
-    if not one.until_unix_s:
+def _state(info: CertificateInfo, now_unix_s: float) -> str:
+    if not info.until_unix_s:
         return "revoked"
-    if one.valid:
-        return f"until {moment(one.until_unix_s)}"
-    if one.until_unix_s <= now_unix_s:
-        return f"ended {moment(one.until_unix_s)}"
+    if info.valid:
+        return f"until {moment(info.until_unix_s)}"
+    if info.until_unix_s <= now_unix_s:
+        return f"ended {moment(info.until_unix_s)}"
     return "no: the charter does not name this operator"
 
 

@@ -62,12 +62,12 @@ class AsyncClient(ReleaseRequests):
             case Definition():
                 definition = model
             case str() | Path():
-                found = await asyncio.to_thread(self._read_file, Path(model))
-                if found is None:
-                    network, found = await self.network(str(model))
+                parsed = await asyncio.to_thread(self._read_file, Path(model))
+                if parsed is None:
+                    network, parsed = await self.network(str(model))
                     if not precision:
-                        return network, found
-                definition = found
+                        return network, parsed
+                definition = parsed
             case _:
                 definition = model.definition()
         if precision:
@@ -78,10 +78,10 @@ class AsyncClient(ReleaseRequests):
             # This process knows all types, or it could not have read the model.
             raise InvalidNetwork(
                 [
-                    f"{one}. If it was installed while the network was running, restart the network"
-                    if "unknown type" in one
-                    else one
-                    for one in error.problems
+                    f"{problem}. If it was installed while the network was running, restart the network"
+                    if "unknown type" in problem
+                    else problem
+                    for problem in error.problems
                 ]
             ) from error
         return reply.network, definition
@@ -163,7 +163,7 @@ class AsyncClient(ReleaseRequests):
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
-        model, data, name, told = options.model, options.data, options.name, options.told
+        model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
         check_name(name)
         recipe = options.recipe()
@@ -190,17 +190,17 @@ class AsyncClient(ReleaseRequests):
             dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
         recipe = replace(recipe, columns=choice.columns)
         if options.epochs is not None:
-            recipe = await self._with_epochs(recipe, options.epochs, network, dataset, told)
+            recipe = await self._with_epochs(recipe, options.epochs, network, dataset, notify)
         run = await self._create_awaiting_pnodes(
-            lambda: self.create_session(network, dataset, recipe, init_from, name), told
+            lambda: self.create_session(network, dataset, recipe, init_from, name), notify
         )
         run.network_name, run.model_name, run.standing = definition.name, model_name, f"{recipe.steps} steps"
         for remark in choice.remarks:
-            told(remark)
+            notify(remark)
         return run
 
     async def _with_epochs(
-        self, recipe: Recipe, epochs: int, network: NetworkId, dataset: DatasetId, told: Callable[[str], None]
+        self, recipe: Recipe, epochs: int, network: NetworkId, dataset: DatasetId, notify: Callable[[str], None]
     ) -> Recipe:
         """Returns the recipe with as many steps as ``epochs`` passes over the training examples take."""
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
@@ -212,11 +212,11 @@ class AsyncClient(ReleaseRequests):
                 f"warmup {recipe.schedule.warmup} is longer than the {steps} steps of epochs {epochs}",
                 argument="warmup",
             )
-        told(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {steps:,} steps")
+        notify(f"{epochs} epoch{'s' * (epochs != 1)} of {rows:,} rows: {steps:,} steps")
         return replace(recipe, steps=steps)
 
     async def _create_awaiting_pnodes(
-        self, create: Callable[[], Awaitable[AsyncRun]], told: Callable[[str], None]
+        self, create: Callable[[], Awaitable[AsyncRun]], notify: Callable[[str], None]
     ) -> AsyncRun:
         """Create a session. If no PNode is connected yet, wait for one."""
         clock, patience_s = asyncio.get_running_loop().time, self.limits.pnode_patience_s
@@ -231,7 +231,7 @@ class AsyncClient(ReleaseRequests):
             connected = (await self.status()).nodes > 0  # One may have come since the refusal.
             if not connected:
                 if remark:
-                    told(remark)
+                    notify(remark)
                 remark = ""
                 await asyncio.sleep(self.limits.redial_most_s)
 
@@ -279,11 +279,11 @@ class AsyncClient(ReleaseRequests):
         """Returns the id of the session, release or model that ``model`` means, and its definition. A new model is registered."""
         if isinstance(model, str) and not await asyncio.to_thread(Path(model).is_file):
             sessions = await self.sessions()
-            found = named(model, sessions) or [
+            matches = named(model, sessions) or [
                 s for s in sessions if len(model) >= PREFIX_LEAST and s.session.startswith(model)
             ]
-            if len(found) == 1:
-                return found[0].session, (await self.network(found[0].network))[1]
+            if len(matches) == 1:
+                return matches[0].session, (await self.network(matches[0].network))[1]
         try:
             network = await self.create_network(model)
         except UnknownName:

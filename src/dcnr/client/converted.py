@@ -49,10 +49,10 @@ def _integer_columns(needed: Mapping[str, Column], manifest: Manifest) -> set[st
 async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
     """Returns the id of the converted copy if an earlier session has made it. It is found by its name, which names the original."""
     try:
-        dataset, found = await data.get_dataset(plan.name)
+        dataset, stored = await data.get_dataset(plan.name)
     except NotFound:
         return None
-    copy = Manifest.from_bytes(found)
+    copy = Manifest.from_bytes(stored)
     counts = [(one.train.count, one.validation.count) for one in (copy, plan)]
     if copy.stored != plan.stored or counts[0] != counts[1]:
         return None

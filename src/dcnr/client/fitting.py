@@ -49,8 +49,8 @@ class DataFitter:
         """Prepare new data, which are uploaded only if they fit the model. ``definition``: as it is registered."""
         options, columns, classes = self.options, self.options.columns or {}, as_names(self.options.classes)
         made = made_of_several(columns)
-        wanted = {name: name if name in made else str(given) for name, given in columns.items()}
-        read = applied(self.written, tuple(wanted.items()))
+        mapping = {name: name if name in made else str(given) for name, given in columns.items()}
+        read = applied(self.written, tuple(mapping.items()))
         reading = ReadOptions(
             tokenizer=options.tokenizer or f"bpe:{max(_vocabulary(definition), BYTE_TOKENS)}",
             named=(*(entry.column for entry in read.inputs), *(cost.target for cost in read.costs)),
@@ -62,16 +62,16 @@ class DataFitter:
             tokenized = options.tokenizer is not None
             reading = await numbering.numbered(self.client, self.learned, reading, columns, tokenized=tokenized)
         prepared = await prepare(toolkit, source, reading, options.on_progress)
-        for name, found in prepared.understood.items():
+        for name, meaning in prepared.understood.items():
             if name in REMARKS or (classes and name.startswith("classes of ")):
-                options.told(f"{name}: {found}")
+                options.told(f"{name}: {meaning}")
         manifest = Manifest.from_bytes(prepared.manifest)
         if options.tokenizer is not None and manifest.tokenizer is None:
             raise UsageError("tokenizer must be left out: the data are columns, not text", argument="tokenizer")
         if manifest.tokenizer is not None:
             _check_tokenizer(reading.tokenizer, manifest.tokenizer.vocab, definition)
         convertible = prepared.with_columns is not None
-        choice = columns_for(self.written, manifest, wanted, convertible=convertible, left_out=prepared.left_out)
+        choice = columns_for(self.written, manifest, mapping, convertible=convertible, left_out=prepared.left_out)
         analysed = analyse(definition)
         if prepared.with_columns is not None and (needs := conversions(analysed, manifest.stored, choice.columns)):
             before = {column.name: (column.dtype == "int64", column.shape) for column in manifest.stored}
@@ -108,10 +108,10 @@ class DataFitter:
             dataset, data = await self.client.dataset(source)
         except UnknownName:
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
-        wanted = {name: given if isinstance(given, str) else ",".join(given) for name, given in columns.items()}
+        mapping = {name: given if isinstance(given, str) else ",".join(given) for name, given in columns.items()}
         manifest = Manifest.from_bytes(data)
         copied = manifest.kind == "columns" and manifest.origin is None
-        choice = self._checked(columns_for(self.written, manifest, wanted, convertible=copied), manifest)
+        choice = self._checked(columns_for(self.written, manifest, mapping, convertible=copied), manifest)
         dtypes = {column.name: column.dtype for column in manifest.stored}
         needs = conversions(analyse(self.written), manifest.stored, choice.columns) if copied else {}
         # Ignored targets are only counted when integer columns are added, so none may become one here.

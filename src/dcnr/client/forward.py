@@ -98,8 +98,8 @@ def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> B
         size = vocabularies.get(entry.node_id)
         tensor = tensors[entry.name]
         if isinstance(size, int) and (tensor.min() < 0 or tensor.max() >= size):
-            found = int(tensor.min()) if tensor.min() < 0 else int(tensor.max())
-            problems.append(f"input {entry.name!r}: found token {found}, expected 0 to {size - 1}")
+            token = int(tensor.min()) if tensor.min() < 0 else int(tensor.max())
+            problems.append(f"input {entry.name!r}: found token {token}, expected 0 to {size - 1}")
     if problems:
         raise InvalidData("\n".join(problems))
     outputs = _outputs(definition, tensors)
@@ -121,20 +121,20 @@ def _array(given: Any) -> Array | str:
         return "rows of different shapes"
 
 
-def _converted(entry: InputSpec, found: Array | str | None) -> Array:
+def _converted(entry: InputSpec, value: Array | str | None) -> Array:
     """The array in the dtype of its input. Raises :class:`InvalidData` if it has another shape, or a number would change."""
     where, shape = f"input {entry.name!r}", ["rows", *entry.shape]
     expected = f"expected {entry.dtype} [{', '.join(map(str, shape))}]"
-    if found is None or isinstance(found, str):
-        raise InvalidData(f"{where}: found {found or 'nothing'}, {expected}")
-    row = Column(name=entry.name, dtype=entry.dtype, shape=found.shape[1:])
-    if found.ndim and converts(row, entry.dtype, entry.shape):
-        found = found.reshape(len(found), *entry.shape)
-    fits = found.ndim == len(shape) and found.size > 0 and found.shape[2:] == entry.shape[1:]
+    if value is None or isinstance(value, str):
+        raise InvalidData(f"{where}: found {value or 'nothing'}, {expected}")
+    row = Column(name=entry.name, dtype=entry.dtype, shape=value.shape[1:])
+    if value.ndim and converts(row, entry.dtype, entry.shape):
+        value = value.reshape(len(value), *entry.shape)
+    fits = value.ndim == len(shape) and value.size > 0 and value.shape[2:] == entry.shape[1:]
     # The first axis may be a sequence. The model's shape rules decide whether a shorter one is allowed.
-    if not fits or found.dtype.kind not in "biuf" or (entry.shape and found.shape[1] > entry.shape[0]):
-        raise InvalidData(f"{where}: found {found.dtype.name} {list(found.shape)}, {expected}")
-    return exactly(where, standard(where, found), np.dtype(entry.dtype), ROUNDING_REMEDY)
+    if not fits or value.dtype.kind not in "biuf" or (entry.shape and value.shape[1] > entry.shape[0]):
+        raise InvalidData(f"{where}: found {value.dtype.name} {list(value.shape)}, {expected}")
+    return exactly(where, standard(where, value), np.dtype(entry.dtype), ROUNDING_REMEDY)
 
 
 def _outputs(definition: Definition, tensors: Mapping[str, Array]) -> dict[str, TensorSpec]:

@@ -19,9 +19,9 @@ async def learned(client: Requests, name: str) -> Learned:
     try:
         info = await client.find(name)
     except UnknownName:
-        if (found := await client.named_release(name)) is None:
+        if (named := await client.named_release(name)) is None:
             raise
-        release = found.release
+        release = named.release
         return Learned(
             name=release.name,
             kind="release",
@@ -51,26 +51,26 @@ async def _manifest(client: Requests, dataset: str) -> Manifest | None:
 
 async def like(client: Requests, name: str, reading: ReadOptions) -> ReadOptions:
     """Returns ``reading`` with the tokenizer and class numbers of a session or release. Raises :class:`NotFound` if they were deleted."""
-    found = await learned(client, name)
-    if found.manifest is None and not found.tokenizer:
+    source = await learned(client, name)
+    if source.manifest is None and not source.tokenizer:
         raise NotFound(
-            f"the dataset of {found} was deleted, and the numbers of its classes with it: add the same files again"
+            f"the dataset of {source} was deleted, and the numbers of its classes with it: add the same files again"
         )
-    return await numbered(client, found, reading, reading.columns)
+    return await numbered(client, source, reading, reading.columns)
 
 
 async def numbered(
-    client: Requests, found: Learned, reading: ReadOptions, columns: Wanted, *, tokenized: bool = False
+    client: Requests, source: Learned, reading: ReadOptions, columns: Wanted, *, tokenized: bool = False
 ) -> ReadOptions:
-    """Returns ``reading`` with the class numbers of ``found`` and, unless the user has chosen one (``tokenized``), its tokenizer."""
-    reading = replace(reading, labels=found.labels(columns))
-    if tokenized or not found.tokenizer:
+    """Returns ``reading`` with the class numbers of ``source`` and, unless the user has chosen one (``tokenized``), its tokenizer."""
+    reading = replace(reading, labels=source.labels(columns))
+    if tokenized or not source.tokenizer:
         return reading
-    data = await client.data.get_dataset_object(tokenizer_key(found.tokenizer))
-    return replace(reading, tokenizer=f"of {found}", tokenizer_data=data, generation=found.generation)
+    data = await client.data.get_dataset_object(tokenizer_key(source.tokenizer))
+    return replace(reading, tokenizer=f"of {source}", tokenizer_data=data, generation=source.generation)
 
 
-def checked(found: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
+def checked(source: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
     """Checks a dataset's token and class numbers (:func:`check_numbers`), and returns ``choice`` with the resulting warnings."""
-    remarks = check_numbers(found, definition, choice.columns, manifest)
+    remarks = check_numbers(source, definition, choice.columns, manifest)
     return replace(choice, remarks=(*choice.remarks, *remarks))

@@ -151,8 +151,8 @@ class OrchestratorPool:
 
     async def query(self, session: str) -> tuple[SessionInfo, ...]:
         """Returns the state of a session ('' = of all) from its owner or, if that is silent, from the log, which only has checkpoints."""
-        found = (await self.expect(SessionQuery(session=session), SessionList)).sessions
-        elsewhere = {i.owner_addresses[0] for i in found if i.owner_addresses and self.address not in i.owner_addresses}
+        infos = (await self.expect(SessionQuery(session=session), SessionList)).sessions
+        elsewhere = {i.owner_addresses[0] for i in infos if i.owner_addresses and self.address not in i.owner_addresses}
         from_owners: dict[str, SessionInfo] = {}
         for address in sorted(elsewhere):
             calls, _ = self._connection(address)
@@ -161,7 +161,7 @@ class OrchestratorPool:
                     reply = await calls.call(SessionQuery(session=session))
                 if isinstance(reply, SessionList):
                     from_owners |= {i.session: i for i in reply.sessions if address in i.owner_addresses}
-        return tuple(from_owners.get(i.session, i) for i in found)
+        return tuple(from_owners.get(i.session, i) for i in infos)
 
 
 def _error_of(refusal: Refusal) -> DCNRError:

@@ -26,19 +26,19 @@ Update = Callable[[int, int, str], None]
 
 
 @contextmanager
-def progress_bar(wanted: bool = True) -> Iterator[Update]:
+def progress_bar(enabled: bool = True) -> Iterator[Update]:
     """Yield the function that updates the bar.
 
     It is HTML in a notebook, which needs no widgets and stays in the saved file. Elsewhere it is on standard error if that is a
     terminal, so that the output of scripts only contains what they print.
     """
-    if wanted and _in_notebook():
+    if enabled and _in_notebook():
         bar = _NotebookBar()
         try:
             yield bar.update
         finally:
             bar.show()
-    elif wanted and sys.stderr.isatty():
+    elif enabled and sys.stderr.isatty():
         with _TERMINAL.bar() as update:
             yield update
     else:
@@ -46,11 +46,11 @@ def progress_bar(wanted: bool = True) -> Iterator[Update]:
 
 
 @contextmanager
-def session_bar(steps: int, step: int, wanted: bool = True, done: int = 0) -> Iterator[Callable[[SessionEvent], None]]:
+def session_bar(steps: int, step: int, enabled: bool = True, done: int = 0) -> Iterator[Callable[[SessionEvent], None]]:
     """Yields a function that feeds a session's events to a progress bar. ``done`` steps are finished, of which this client knows ``step``."""
     meter, teller = Meter(steps, done), EventFormatter()
     meter.step = step
-    with progress_bar(wanted) as update:
+    with progress_bar(enabled) as update:
         update(step, steps, f"step {step} of {steps}")
 
         def take(event: SessionEvent) -> None:

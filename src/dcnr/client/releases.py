@@ -71,8 +71,8 @@ class ReleaseRequests(Requests):
         objects, done = iter(pretrained.weights()), 0
         if on_progress is not None:
             on_progress("uploading", 0, pretrained.size_bytes)
-        while (found := await asyncio.to_thread(next, objects, None)) is not None:
-            vnode, data = found
+        while (item := await asyncio.to_thread(next, objects, None)) is not None:
+            vnode, data = item
             sha256 = Sha256((await asyncio.to_thread(hashlib.sha256, data)).hexdigest())
             weights[vnode] = WeightsObject(sha256=sha256, size_bytes=len(data))
             if there is not None and there.weights.get(vnode) != weights[vnode]:
@@ -166,14 +166,14 @@ class ReleaseRequests(Requests):
             names = (info.release.network_name, info.shown_model, info.release.network, info.release.name)
             if (info.promoted and model in names) or (info.current and model == CURRENT):
                 request = m.RollBackModel(model=info.release.network_name, release=info.id, force=force)
-                found = (await self.expect(request, m.ReleaseList)).releases
-                if not found and not force:  # An older orchestrator does not refuse.
+                infos = (await self.expect(request, m.ReleaseList)).releases
+                if not infos and not force:  # An older orchestrator does not refuse.
                     await self.promote(info.id)
                     raise Refused(
                         f"model {info.shown_model!r} has no release to return to, so {info.release.name!r} stays its current one: "
                         "promote another one (`dcnr model promote RELEASE`)"
                     )
-                return info_of(found[0]) if found else None
+                return info_of(infos[0]) if infos else None
         raise UnknownName(f"no release of a model {model!r} is promoted: `dcnr model list` shows the current ones")
 
     async def delete_release(self, name: str) -> str:
@@ -187,10 +187,10 @@ class ReleaseRequests(Requests):
     async def weights(self, name: str) -> AsyncWeights:
         """The weights of a release, a session (``SESSION[@STEP]``, even while it runs), or a model's newest session with a checkpoint."""
         session, step = checkpoint_named(name)
-        found = await (self.trained(session) if step is None else self.find(session))
-        if isinstance(found, ReleaseInfo):
-            return await self._release_weights(found)
-        return await self._session_weights(found, found.committed_step if step is None else step)
+        source = await (self.trained(session) if step is None else self.find(session))
+        if isinstance(source, ReleaseInfo):
+            return await self._release_weights(source)
+        return await self._session_weights(source, source.committed_step if step is None else step)
 
     async def _release_weights(self, info: ReleaseInfo) -> AsyncWeights:
         release = info.release

@@ -321,9 +321,9 @@ class Requests:
         try:
             return await self.newest_commit(target)
         except (UnknownName, NotFound):
-            if (found := await self.named_release(target)) is None:
+            if (info := await self.named_release(target)) is None:
                 raise
-            return found
+            return info
 
     async def base_release(self, info: m.SessionInfo | ReleaseInfo) -> Release | None:
         """The release whose chat template and special tokens apply: ``info`` itself, or the one from which a session descends."""
@@ -331,8 +331,8 @@ class Requests:
             return info.release
         while (init := Record.from_bytes(info.record).init) is not None:
             if id := release_in(init):
-                found = await self.named_release(id)
-                return None if found is None else found.release
+                base = await self.named_release(id)
+                return None if base is None else base.release
             try:
                 info = await self.find(init.session)
             except UnknownName:  # It was deleted.
@@ -404,14 +404,14 @@ def _matching(target: str, sessions: Sequence[m.SessionInfo]) -> list[m.SessionI
         return exact
     prefixed = {name for s in sessions for name in (s.session, s.network) if name.startswith(target)}
     if len(prefixed) > 1:
-        found = ", ".join(sorted(name[:16] for name in prefixed))
-        raise UsageError(f"{target!r} is ambiguous, several ids begin with it: {found}")
+        ids = ", ".join(sorted(name[:16] for name in prefixed))
+        raise UsageError(f"{target!r} is ambiguous, several ids begin with it: {ids}")
     return [s for s in sessions if s.session in prefixed or s.network in prefixed]
 
 
 def named(target: str, sessions: Sequence[m.SessionInfo]) -> list[m.SessionInfo]:
     """The session with this id or name, if there is one. Raises :class:`UsageError` if several have the name."""
-    found = [s for s in sessions if s.session == target] or [s for s in sessions if target and s.name == target]
-    if len(found) > 1:
-        raise UsageError(ambiguous(target, [s.session for s in found]))
-    return found
+    matches = [s for s in sessions if s.session == target] or [s for s in sessions if target and s.name == target]
+    if len(matches) > 1:
+        raise UsageError(ambiguous(target, [s.session for s in matches]))
+    return matches

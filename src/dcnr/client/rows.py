@@ -20,24 +20,24 @@ from dcnr.session.numbering import Learned
 
 async def served(client: Requests, target: str) -> Learned | None:
     """Finds the session or release whose weights are used for the id of a session, release or model; ``None`` if the model has none."""
-    mine = [found for found in await client.sessions() if target in (found.session, found.network)]
+    mine = [info for info in await client.sessions() if target in (info.session, info.network)]
     if not mine:
         release = await client.named_release(target)
         return None if release is None else await learned(client, release.id)
-    newest = max(mine, key=lambda found: (found.committed_step > 0, found.created_unix_s, found.session))
+    newest = max(mine, key=lambda info: (info.committed_step > 0, info.created_unix_s, info.session))
     return await learned(client, newest.session)
 
 
 def read(
-    toolkit: Toolkit, path: Path, definition: Definition, session: Learned | None, wanted: Wanted
+    toolkit: Toolkit, path: Path, definition: Definition, session: Learned | None, mapping: Wanted
 ) -> Mapping[str, Any]:
-    """Reads a file into an array for each input that the outputs need. ``wanted``: the user's choices of columns, as in training. Raises
+    """Reads a file into an array for each input that the outputs need. ``mapping``: the user's choices of columns, as in training. Raises
     :class:`UsageError` for a choice that means nothing, and :class:`InvalidData` if a column is missing or cannot be read."""
     inputs = needed(definition)
     trained = applied(definition, session.columns if session else ())
     reads = {entry.name: entry.column for entry in trained.inputs}
     targets = {cost.target: after.target for cost, after in zip(definition.costs, trained.costs, strict=True)}
-    if unknown := [name for name in wanted if name not in reads and name not in targets]:
+    if unknown := [name for name in mapping if name not in reads and name not in targets]:
         raise UsageError(
             f"column {unknown[0]}: model {definition.name!r} has no such input, expected {nearest(unknown[0], tuple(inputs))}"
         )
@@ -46,7 +46,7 @@ def read(
         is_table = path.suffix.lower() != ".npz"
         columns: dict[str, Sequence[str]] = {}
         for name, entry in inputs.items():
-            given = wanted.get(name, "")
+            given = mapping.get(name, "")
             if not given:
                 # Arrays are named after inputs, tables have the columns of the data.
                 either = (reads[name], name) if is_table else (name, reads[name])
@@ -57,7 +57,7 @@ def read(
                 has = f"{path} has {listed(names)}"
                 raise InvalidData(missing(f"input {name!r}", name, reads[name], entry.dtype, entry.shape, has, data))
             columns[name] = (given,) if isinstance(given, str) else given
-        others = [wanted.get(name, column) for name, column in targets.items()]
+        others = [mapping.get(name, column) for name, column in targets.items()]
         return columns, [column for column in others if isinstance(column, str)]
 
-    return toolkit.read_rows(path, session.labels(wanted) if session else {}, choose)
+    return toolkit.read_rows(path, session.labels(mapping) if session else {}, choose)

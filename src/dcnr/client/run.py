@@ -51,11 +51,11 @@ class AsyncRun:
 
     async def info(self) -> m.SessionInfo:
         """The state of the session."""
-        found = await self._client.query(self.id)
-        if not found:
+        infos = await self._client.query(self.id)
+        if not infos:
             raise UnknownName(f"unknown session {self.id}")
-        self.heard(found[0])
-        return found[0]
+        self.heard(infos[0])
+        return infos[0]
 
     def heard(self, info: m.SessionInfo) -> None:
         """Update the model name and the status that ``repr`` shows."""
@@ -275,13 +275,13 @@ class AsyncRun:
         numpy has no bfloat16, so such weights are float32 arrays of the same values. Torch tensors keep their dtype.
         """
         weights: dict[str, Any] = {}
-        found = await self.weights()
-        async for part in found:
+        trained = await self.weights()
+        async for part in trained:
             weights.update(part)
         if as_torch:
             import torch
 
-            vnodes = analyse(found.definition).vnodes.items()
+            vnodes = analyse(trained.definition).vnodes.items()
             specs = ((vnode, spec) for vnode, info in vnodes for spec in info.parameters)
             dtypes = {f"{vnode}.{spec.name}": getattr(torch, spec.dtype) for vnode, spec in specs}
             return {name: torch.from_numpy(array).to(dtypes[name]) for name, array in weights.items()}

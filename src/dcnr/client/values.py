@@ -18,10 +18,10 @@ def check_values(network: Network, columns: Pairs, manifest: Manifest, objects: 
     for the first column with a number that the model does not have."""
     definition = applied(network.definition, columns)
     for what, kind, column, count, ignored in (*_tokens(network, definition), *_classes(network, definition)):
-        found = _range(manifest, column, ignored, objects)
-        if found is None or (found[0] >= 0 and found[1] < count):
+        bounds = _range(manifest, column, ignored, objects)
+        if bounds is None or (bounds[0] >= 0 and bounds[1] < count):
             continue
-        low, high = found
+        low, high = bounds
         if low < 0:
             remedy = "" if ignored is None else f"; targets that do not count are {ignored}"
         elif (low, high) == (1, count):

@@ -82,10 +82,10 @@ class AsyncWeights:
             yield await self.read(vnode)
 
     def _parts(self, vnode: VNodeId, data: bytes) -> dict[VNodeId, dict[str, Array]]:
-        found = _arrays(data)
+        arrays = _arrays(data)
         parts: dict[VNodeId, dict[str, Array]] = {}
         for spec in self._trained.vnodes[vnode].parameters:
-            for node, array in as_nodes(self._trained, vnode, spec, found[spec.name], lambda all, a, b: all[a:b]):
+            for node, array in as_nodes(self._trained, vnode, spec, arrays[spec.name], lambda all, a, b: all[a:b]):
                 # Copy, because the loaded arrays are views of bytes that are neither aligned nor writable, and so that no part of a
                 # tensor keeps the others in memory.
                 parts.setdefault(node, {})[spec.name] = array.copy()

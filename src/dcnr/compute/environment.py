@@ -38,8 +38,8 @@ _M_ARENA_MAX = -8
 def variables(threads: int, portable: bool = False) -> dict[str, str]:
     """Returns the environment variables that a computing process needs before it imports numpy or torch."""
     count = str(threads)
-    found = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
-    return found | _PORTABLE | {"OPENBLAS_NUM_THREADS": count} if portable else found
+    common = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
+    return common | _PORTABLE | {"OPENBLAS_NUM_THREADS": count} if portable else common
 
 
 def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> None:
@@ -51,12 +51,12 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
     """
     if threads < 1:
         raise UsageError(f"threads must be at least 1, found {threads}")
-    wanted = variables(threads, portable)
+    needed = variables(threads, portable)
     imported = "torch" in sys.modules
     if portable:
-        _expect_portable(wanted)
+        _expect_portable(needed)
     if not imported:
-        os.environ.update(wanted)
+        os.environ.update(needed)
     try:
         import torch
     except ModuleNotFoundError as error:
@@ -93,17 +93,17 @@ def measure_kernels(threads: int, portable: bool) -> tuple[str, tuple[str, ...],
     prepare(threads, portable=portable)
     from dcnr.compute.numeric_class import measure
 
-    found = measure(threads, portable)
+    name = measure(threads, portable)
     return_freed_memory()
-    return found
+    return name
 
 
-def _expect_portable(wanted: dict[str, str]) -> None:
+def _expect_portable(required: dict[str, str]) -> None:
     """Raises :class:`UsageError` if the CPU is not x86-64, or if numpy or torch was imported without the portable settings."""
     if platform.machine() not in _X86_64:
         raise UsageError(f"portable kernels are for x86 CPUs with AVX2, found {platform.machine()}")
     loaded = [name for name in ("numpy", "torch") if name in sys.modules]
-    if loaded and any(os.environ.get(name) != value for name, value in wanted.items()):
+    if loaded and any(os.environ.get(name) != value for name, value in required.items()):
         raise UsageError(
             f"{' and '.join(loaded)} had been imported before the portable settings stood in the environment, which are read "
             "only then: start a new process"

@@ -231,13 +231,13 @@ class _HeadCrossEntropy(torch.autograd.Function):
         x, weight, classes, counts, sums = ctx.saved_tensors
         smoothing, z, chunk = ctx.settings
         # Without another reference, autograd takes the gradients over instead of copying them.
-        found, ctx.gradients = ctx.gradients, None
-        if found is None or not torch.equal(found.gradient, grads[0]):
-            found = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, grads[0], ctx.needs_input_grad[1])
+        saved, ctx.gradients = ctx.gradients, None
+        if saved is None or not torch.equal(saved.gradient, grads[0]):
+            saved = _HeadGradients(x, weight, classes, counts, smoothing, z, chunk, grads[0], ctx.needs_input_grad[1])
             for first in range(0, x.shape[0], chunk):
                 rows = slice(first, first + chunk)
-                found.add(rows, functional.linear(x[rows], weight), sums[rows])
-        return found.x, found.weight, None, None, None, None, None, None
+                saved.add(rows, functional.linear(x[rows], weight), sums[rows])
+        return saved.x, saved.weight, None, None, None, None, None, None
 
 
 class _HeadGradients:

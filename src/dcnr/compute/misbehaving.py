@@ -94,12 +94,12 @@ class MisbehavingExecutor:
     @contextmanager
     def _put_back(self, states: t.States) -> Iterator[list[VNodeState]]:
         """Context manager that restores the weights of ``states`` on exit."""
-        found: list[VNodeState] = [self._table.get(handle) for _, handle in states]
-        before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in found]
+        vnodes: list[VNodeState] = [self._table.get(handle) for _, handle in states]
+        before = [{name: tensor.clone() for name, tensor in state.parameters.items()} for state in vnodes]
         try:
-            yield found
+            yield vnodes
         finally:
-            for state, weights in zip(found, before, strict=True):
+            for state, weights in zip(vnodes, before, strict=True):
                 for name, tensor in weights.items():
                     state.parameters[name].copy_(tensor)
 

@@ -81,10 +81,10 @@ class NetworkModule(nn.Module):
             outputs = kind.kernel(LIBRARY, tensors, weights, Call(vnode=vnode, settings=info.settings))
             made.update({(vnode, slot): output for slot, output in enumerate(outputs)})
         if definition.outputs:
-            found = {entry.name: made[entry.node_id, entry.slot_id] for entry in definition.outputs}
+            results = {entry.name: made[entry.node_id, entry.slot_id] for entry in definition.outputs}
         else:
-            found = {cost.name: feed(cost.node_id, 0) for cost in definition.costs}
-        return next(iter(found.values())) if len(found) == 1 else found
+            results = {cost.name: feed(cost.node_id, 0) for cost in definition.costs}
+        return next(iter(results.values())) if len(results) == 1 else results
 
     def _by_name(self, tensors: Sequence[Tensor], named: dict[str, Tensor]) -> dict[str, Tensor]:
         names = self._inputs

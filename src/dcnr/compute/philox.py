@@ -106,10 +106,10 @@ def signs(name: str) -> Callable[[int], np.ndarray[Any, Any]]:
 
 def fixed_pattern(*, seed: int, length: int, rate: float) -> Tensor:
     """Returns a random mask [length, length], True with probability ``rate``. A shorter mask is a corner of a longer one."""
-    found = np.empty((length, length), dtype=np.bool_)
+    mask = np.empty((length, length), dtype=np.bool_)
     threshold = np.uint32(int(rate * 2**32))
     for row in range(length):
         words = _philox("mask", seed, row).random_raw((length + 1) // 2)
-        np.less(words.view(np.uint32)[:length], threshold, out=found[row])
+        np.less(words.view(np.uint32)[:length], threshold, out=mask[row])
     pattern = torch.empty((length, length), dtype=torch.bool)
-    return pattern.copy_(torch.from_numpy(found))
+    return pattern.copy_(torch.from_numpy(mask))

@@ -312,13 +312,13 @@ class VNodeState:
         self, step: int, learning_rate: float, grad_scale: float, changes: dict[str, QuantizedDelta] | None
     ) -> UpdateResult:
         gradients = self._total(step)
-        wanted = {metric.type for metric in self._metrics}
+        kinds = {metric.type for metric in self._metrics}
         measured: dict[str, float] = {}
         # Compute this before clipping, because the metric is the norm of the unclipped gradient.
-        if "grad_norm" in wanted:
+        if "grad_norm" in kinds:
             measured["grad_norm"] = math.sqrt(sum_of_squares(gradients.values()))
         before = {}
-        if "update_ratio" in wanted or self._quantizer is not None:
+        if "update_ratio" in kinds or self._quantizer is not None:
             before = {name: parameter.clone() for name, parameter in self.parameters.items()}
         del self._totals[step]
         for name, gradient in gradients.items():
@@ -347,11 +347,11 @@ class VNodeState:
                 updated.data = updated.new_empty((0,) * updated.dim())
         if self._quantizer is not None and step in self._quantized:
             self._quantizer.update_scales(self._quantized.pop(step))
-        if "learning_rate" in wanted:
+        if "learning_rate" in kinds:
             measured["learning_rate"] = self._optimizers[0].param_groups[0]["lr"]
-        if "weight_norm" in wanted:
+        if "weight_norm" in kinds:
             measured["weight_norm"] = math.sqrt(sum_of_squares(self.parameters.values()))
-        if "update_ratio" in wanted:
+        if "update_ratio" in kinds:
             norm = math.sqrt(sum_of_squares(before.values()))
             for name, tensor in before.items():
                 tensor.sub_(self.parameters[name])

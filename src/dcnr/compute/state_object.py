@@ -53,14 +53,14 @@ class StateObject:
 
     def __getitem__(self, part: slice, /) -> bytes:
         first, last, _ = part.indices(self._size)
-        found: list[memoryview] = []
+        pieces: list[memoryview] = []
         with self._lock:
             at = 0
             for each in self._parts:
                 if at + len(each) > first and at < last:
-                    found.append(each[max(first - at, 0) : last - at])
+                    pieces.append(each[max(first - at, 0) : last - at])
                 at += len(each)
-            return b"".join(found)
+            return b"".join(pieces)
 
     def detach(self) -> None:
         """Copies the tensors' bytes, because the tensors are about to change."""
@@ -119,9 +119,9 @@ def read(source: bytes | memoryview, expected: TensorLayout, *, with_optimizer: 
     end = 0
     for key, (dtype, shape) in expected.items():
         size = math.prod(shape) * DTYPES[dtype].itemsize
-        wanted = {"dtype": NAMES[dtype], "shape": list(shape), "data_offsets": [end, end + size]}
-        if header[key] != wanted:
-            raise ValueError(f"tensor {key!r} is {header[key]}, expected {wanted}")
+        layout = {"dtype": NAMES[dtype], "shape": list(shape), "data_offsets": [end, end + size]}
+        if header[key] != layout:
+            raise ValueError(f"tensor {key!r} is {header[key]}, expected {layout}")
         if with_optimizer or key.startswith("param."):
             tensors[key] = torch.empty(shape, dtype=DTYPES[dtype])
             chunk = data[start + end : start + end + size]

@@ -57,10 +57,10 @@ def common_kind(files: Sequence[Path]) -> str:
     if kinds.keys() == {"table", "parquet"}:
         kinds = {"table": kinds["table"]}
     if len(kinds) > 1:
-        found = ", ".join(f"{kind} ({path})" for kind, path in kinds.items())
+        listing = ", ".join(f"{kind} ({path})" for kind, path in kinds.items())
         example = next(iter(kinds.values()))
         raise UsageError(
-            f"found files of different kinds: {found}: add one kind at a time, as with the glob "
+            f"found files of different kinds: {listing}: add one kind at a time, as with the glob "
             f"'{example.parent}/*{example.suffix}'"
         )
     (kind,) = kinds

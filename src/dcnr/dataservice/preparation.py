@@ -39,14 +39,14 @@ class PreparedDataset:
 
 def with_validation(train: PreparedDataset, validation: PreparedDataset) -> PreparedDataset:
     """Merge two text datasets with the same tokenizer and no validation split into one, with the second as its validation split."""
-    one, other = Manifest.from_bytes(train.manifest), Manifest.from_bytes(validation.manifest)
+    first, second = Manifest.from_bytes(train.manifest), Manifest.from_bytes(validation.manifest)
     manifest = replace(
-        one,
-        validation=other.train,
-        source_bytes=one.source_bytes + other.source_bytes,
-        replaced=one.replaced + other.replaced,
+        first,
+        validation=second.train,
+        source_bytes=first.source_bytes + second.source_bytes,
+        replaced=first.replaced + second.replaced,
     )
-    counts = f"{one.train.count:,} tokens for training, {other.train.count:,} for validation"
+    counts = f"{first.train.count:,} tokens for training, {second.train.count:,} for validation"
     understood = {**train.understood, "split": counts}
     if left_out := ", ".join(
         part.understood["left out"] for part in (train, validation) if "left out" in part.understood

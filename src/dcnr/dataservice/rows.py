@@ -117,11 +117,11 @@ class _CheckedReader:
         return joined[start - first * PAGE_BYTES :][:length]
 
     async def _page(self, get: _Get, sha256: Sha256, size: int, number: int) -> bytes:
-        found = self._find(sha256, number)
-        if found is None:
-            found = await get(sha256, number * PAGE_BYTES, PAGE_BYTES)
-            self._keep_whole(sha256, size, number, found)
-        return found
+        page = self._find(sha256, number)
+        if page is None:
+            page = await get(sha256, number * PAGE_BYTES, PAGE_BYTES)
+            self._keep_whole(sha256, size, number, page)
+        return page
 
     def _find(self, sha256: Sha256, number: int) -> bytes | None:
         page = self._pages.get((sha256, number))
@@ -153,13 +153,13 @@ class _ShardReader(_CheckedReader):
         """Allows one cache miss at a time, so that two requests do not read and hash the same shard twice."""
 
     async def _page(self, get: _Get, sha256: Sha256, size: int, number: int) -> bytes:
-        found = self._find(sha256, number)
-        if found is not None:
-            return found
+        cached = self._find(sha256, number)
+        if cached is not None:
+            return cached
         async with self._loading:
-            found = self._find(sha256, number)
-            if found is not None:
-                return found
+            cached = self._find(sha256, number)
+            if cached is not None:
+                return cached
             key, start = shard_key(sha256), number * PAGE_BYTES
             if sha256 in self._checked:
                 page = await get(sha256, start, PAGE_BYTES)

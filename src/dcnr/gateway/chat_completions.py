@@ -52,9 +52,9 @@ def _entries(tokenizer: Tokenizer, part: TextChunk) -> list[dict[str, Any]]:
         return {"token": token_text(tokenizer, token), "logprob": finite(logprob), "bytes": list(data)}
 
     return [
-        entry(one.logprobs.token, one.logprobs.logprob)
-        | {"top_logprobs": list(map(entry, one.logprobs.top_tokens, one.logprobs.top_logprobs))}
-        for one in part.scored
+        entry(item.logprobs.token, item.logprobs.logprob)
+        | {"top_logprobs": list(map(entry, item.logprobs.top_tokens, item.logprobs.top_logprobs))}
+        for item in part.scored
     ]
 
 

@@ -56,15 +56,15 @@ async def _read_prompts(fields: Fields, model: Model, most: int) -> list[tuple[i
     if len(several) > most:  # Before they are encoded, which takes minutes for a million.
         raise fields.refused("prompt", f"one request has at most {most} prompts, found {len(several)}")
     prompts = []
-    for one in several:
-        match one:
+    for item in several:
+        match item:
             case str() | None:
-                text = Fields({"prompt": one}).text("prompt")
+                text = Fields({"prompt": item}).text("prompt")
                 check_length("prompt", fewest_tokens(model, len(text)), model.context)
                 tokens = await model.tokenizer.tokenize(text, begins=fields.flag("add_special_tokens", True))
             case list():
-                check_length("prompt", len(one), model.context)
-                tokens = read_tokens(fields, "prompt", one, model)
+                check_length("prompt", len(item), model.context)
+                tokens = read_tokens(fields, "prompt", item, model)
             case _:
                 raise fields.wrong("prompt", "a text, its tokens, or a list of either")
         if not tokens:
@@ -99,9 +99,9 @@ class _Completion:
     def _logprobs(self, part: TextChunk) -> dict[str, Any]:
         first = [(token, None, None, self._advance_offset(token)) for token in self._waiting]
         self._waiting = []
-        scored = [(one, self._advance_offset(one.token)) for one in part.prompt_logprobs]
-        scored += [(one.logprobs, self._start + one.start) for one in part.scored]
-        rows = [*first, *((one.token, finite(one.logprob), self._top(one), offset) for one, offset in scored)]
+        scored = [(item, self._advance_offset(item.token)) for item in part.prompt_logprobs]
+        scored += [(item.logprobs, self._start + item.start) for item in part.scored]
+        rows = [*first, *((item.token, finite(item.logprob), self._top(item), offset) for item, offset in scored)]
         return {
             "tokens": [token_text(self._tokenizer, token) for token, _, _, _ in rows],
             "token_logprobs": [logprob for _, logprob, _, _ in rows],
@@ -115,12 +115,12 @@ class _Completion:
         self._offset += len(self._tokenizer.raw((token,), begins=False).decode(errors="ignore"))
         return offset
 
-    def _top(self, one: TokenLogprobs) -> dict[str, float]:
+    def _top(self, scored: TokenLogprobs) -> dict[str, float]:
         """The ``top_logprobs`` of one position. Of tokens with the same text, the more probable one counts. The chosen token is included,
         with exactly its value in ``token_logprobs``: lm-eval compares them."""
-        entries = {token_text(self._tokenizer, one.token): finite(one.logprob)}
-        for token, logprob in zip(one.top_tokens, one.top_logprobs, strict=True):
-            if token != one.token:
+        entries = {token_text(self._tokenizer, scored.token): finite(scored.logprob)}
+        for token, logprob in zip(scored.top_tokens, scored.top_logprobs, strict=True):
+            if token != scored.token:
                 name = token_text(self._tokenizer, token)
                 entries[name] = max(finite(logprob), entries.get(name, finite(logprob)))
         return entries

@@ -21,9 +21,9 @@ _NUMBER_MOST = 1e300
 """Upper bound for numbers in a config: JSON allows integers that no float can hold."""
 
 
-def refusal(field: str, found: Any, expected: str) -> InvalidNetwork:
+def refusal(field: str, value: Any, expected: str) -> InvalidNetwork:
     """Builds the error for an unsupported value of a config field."""
-    shown = json.dumps(found, ensure_ascii=False, default=str)
+    shown = json.dumps(value, ensure_ascii=False, default=str)
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}..."
     return InvalidNetwork([f"{CONFIG}: {field}: found {shown}, expected {expected}"])
@@ -98,11 +98,11 @@ def one_of(choices: Iterable[str]) -> str:
     return f"{', '.join(others)} or {last}" if others else last
 
 
-def positive(name: str, found: Any, least: float = 0.0) -> float:
+def positive(name: str, value: Any, least: float = 0.0) -> float:
     """Returns the value of the field ``name`` as a float. Raises :class:`InvalidNetwork` unless it is above 0 and at least ``least``."""
-    if isinstance(found, bool) or not isinstance(found, int | float) or not 0 < found < _NUMBER_MOST or found < least:
-        raise refusal(name, found, f"a number of at least {least:g}" if least else "a number above 0")
-    return float(found)
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < _NUMBER_MOST or value < least:
+        raise refusal(name, value, f"a number of at least {least:g}" if least else "a number above 0")
+    return float(value)
 
 
 # --- rotary positions --------------------------------------------------------------------------------------
@@ -125,10 +125,10 @@ def read_rope(name: str, given: Any, theta: float, positions: int, original_len:
     # A null value means the default.
     values = {key: value for key, value in (given or {}).items() if value is not None}
     key = "rope_type" if "rope_type" in values else "type"
-    found = values.get(key, "default")
-    kind = found.strip().lower() if isinstance(found, str) else ""
+    written = values.get(key, "default")
+    kind = written.strip().lower() if isinstance(written, str) else ""
     if kind not in _ROPE_TYPES:
-        raise refusal(f"{name}.{key}", found, one_of(_ROPE_TYPES))
+        raise refusal(f"{name}.{key}", written, one_of(_ROPE_TYPES))
     for field, expected in {"partial_rotary_factor": 1, **_FIXED.get(kind, {})}.items():
         if values.get(field, expected) != expected:
             raise refusal(f"{name}.{field}", values[field], f"{json.dumps(expected)}, as in all published models")

@@ -164,11 +164,11 @@ def _read_config(folder: Path, context: int | None, context_most: int) -> _Parse
 def _is_tied(config: _ParsedConfig, stored: Mapping[str, FileTensor]) -> bool:
     """Whether the head is tied to the embedding. If the files have both, their values decide, as in ``transformers``."""
     embedding = next(tensors(config.family, config.decoder)).name
-    one, other = stored.get(embedding), stored.get(f"{HEAD}.weight")
-    if not config.decoder.tied or one is None or other is None:
+    first, second = stored.get(embedding), stored.get(f"{HEAD}.weight")
+    if not config.decoder.tied or first is None or second is None:
         return config.decoder.tied
-    same = (one.dtype, one.shape) == (other.dtype, other.shape)
-    return same and one.dtype in DTYPES and np.array_equal(one.read(), other.read())
+    same = (first.dtype, first.shape) == (second.dtype, second.shape)
+    return same and first.dtype in DTYPES and np.array_equal(first.read(), second.read())
 
 
 def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stored: Mapping[str, FileTensor]) -> None:
@@ -181,15 +181,15 @@ def _check(folder: Path, network: Network, expected: tuple[TensorMap, ...], stor
     if surplus:
         raise InvalidData(f"{folder}: found also {some(surplus)}, expected only weights that {CONFIG} describes")
     for tensor in expected:
-        found, shape = stored[tensor.name], _shape(network, tensor)
-        if found.shape != shape:
+        actual, shape = stored[tensor.name], _shape(network, tensor)
+        if actual.shape != shape:
             raise InvalidData(
-                f"{found.path}: {tensor.name}: found shape {list(found.shape)}, expected {list(shape)}, which follows from "
+                f"{actual.path}: {tensor.name}: found shape {list(actual.shape)}, expected {list(shape)}, which follows from "
                 f"{CONFIG}"
             )
-        if found.dtype not in DTYPES:
+        if actual.dtype not in DTYPES:
             raise InvalidData(
-                f"{found.path}: {tensor.name}: found dtype {found.dtype}, expected {', '.join(DTYPES)}: quantized weights are "
+                f"{actual.path}: {tensor.name}: found dtype {actual.dtype}, expected {', '.join(DTYPES)}: quantized weights are "
                 "not supported"
             )
 

@@ -27,10 +27,10 @@ def described(network: Network) -> DecoderSpec:
     infos = [network.vnodes[vnode] for vnode in network.order]
 
     def first(what: str, *types: str) -> VNodeInfo:
-        found = next((info for info in infos if info.node.type in types), None)
-        if found is None:
+        match = next((info for info in infos if info.node.type in types), None)
+        if match is None:
             raise InvalidNetwork([f"model {network.definition.name!r}: found no {what}, expected a decoder"])
-        return found
+        return match
 
     embedder, attention = first("embedder", "embedder"), first("attention", "attention")
     norm = first("norm", "layernorm", "rmsnorm")

@@ -25,7 +25,7 @@ def steps(step: Mapping[str, Any] | None) -> list[Any]:
     if step is None:
         return []
     inner = next((step[key] for key in ("normalizers", "pretokenizers", "decoders") if key in step), None)
-    return [step] if inner is None else [found for one in inner for found in steps(one)]
+    return [step] if inner is None else [leaf for one in inner for leaf in steps(one)]
 
 
 def default_separator(document: Mapping[str, Any]) -> int | None:
@@ -35,8 +35,8 @@ def default_separator(document: Mapping[str, Any]) -> int | None:
     vocab = document["model"]["vocab"]
     ids = vocab if isinstance(vocab, dict) else {piece: number for number, (piece, _) in enumerate(vocab)}
     byte_names = [_BYTE_FF.get(step["type"]) for step in steps(document.get("decoder"))]
-    found: list[int | None] = [*map(special.get, END_OF_TEXT), *map(ids.get, byte_names)]
-    return next((token for token in found if token is not None), None)
+    tokens: list[int | None] = [*map(special.get, END_OF_TEXT), *map(ids.get, byte_names)]
+    return next((token for token in tokens if token is not None), None)
 
 
 def named_tokens(generation: Mapping[str, Any], added: Mapping[int, str], template: str = "") -> dict[str, str]:
@@ -46,12 +46,12 @@ def named_tokens(generation: Mapping[str, Any], added: Mapping[int, str], templa
     """
     if isinstance(config := generation.get(TOKENIZER_CONFIG), dict):
         return {name: token for name, token in config.items() if isinstance(token, str)}
-    found = {}
+    named = {}
     for name in ("bos_token", "eos_token", "pad_token"):
         if known := [added[token] for token in _ids(generation.get(f"{name}_id")) if token in added]:
             # Of several end tokens, a chat template names the one that ends a message.
-            found[name] = next((token for token in known if token in template), known[0])
-    return found
+            named[name] = next((token for token in known if token in template), known[0])
+    return named
 
 
 def end_tokens(generation: Mapping[str, Any], added: Mapping[int, str], separator: int | None) -> tuple[int, ...]:

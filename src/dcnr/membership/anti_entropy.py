@@ -91,9 +91,9 @@ class AntiEntropy:
                 del self._missing[who]
             elif due <= self._rounds:
                 asked.setdefault(peer, []).append(who)
-        for peer, wanted in asked.items():
-            for first in range(0, min(len(wanted), VERSIONS_MOST), RECORDS_MOST):
-                self._contacts.send(peer, m.WantRecords(peers=tuple(wanted[first : first + RECORDS_MOST])))
+        for peer, peers in asked.items():
+            for first in range(0, min(len(peers), VERSIONS_MOST), RECORDS_MOST):
+                self._contacts.send(peer, m.WantRecords(peers=tuple(peers[first : first + RECORDS_MOST])))
 
     def learned(self, who: PeerId, source: PeerId) -> None:
         """Note that ``source`` has sent the record of ``who``, which need not be fetched any more."""

@@ -151,8 +151,8 @@ class Community:
         if signed.key.hex() not in self.charter.orchestrators or not is_signed(signed, ADMISSION, self.verify):
             return False
         admission = Admission.from_bytes(signed.body)
-        found = admission.community, admission.peer, admission.key
-        return found == (self.id, peer, key) and admission.invite not in self.revoked
+        actual = admission.community, admission.peer, admission.key
+        return actual == (self.id, peer, key) and admission.invite not in self.revoked
 
     def server(self, introduced: m.Introduced, certificate: Sha256) -> PeerRecord:
         """Authenticate the server with this certificate. Raises :class:`Refused` for a non-member, and :class:`ProtocolError`."""
@@ -242,10 +242,10 @@ class Community:
             if signed.key.hex() in self.charter.orchestrators and is_signed(signed, ENTRY, self.verify):
                 try:
                     value = json.loads(signed.body)
-                    found = value["session"], value["index"], value["kind"]
+                    actual = value["session"], value["index"], value["kind"]
                 except (ValueError, TypeError, KeyError, RecursionError):
                     continue
-                if found == (session, epoch, "Acquire"):
+                if actual == (session, epoch, "Acquire"):
                     return signed.key.hex()
         return ""
 

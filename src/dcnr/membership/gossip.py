@@ -335,22 +335,22 @@ class Gossip:
     # --- records of others ----------------------------------------------------------------------------------
 
     def _records(self, now: Instant, peer: PeerId, contact: Contact, message: m.PeerRecords) -> None:
-        found: list[ViewEntry] = []
+        entries: list[ViewEntry] = []
         for aged in message.records[:RECORDS_MOST]:
             if not self._contacts.affords(now, peer):
                 return
             known = self.view.read(now, aged)
-            found.append(known)
+            entries.append(known)
             if known.record.peer == self.me:
                 self._read_own(known.record)
             elif self._is_valid(now, known) and known.record.peer not in self._community.blocked:
                 self._learn(now, peer, contact, known)
-        if message.pass_on and found and found[0].record.peer == peer:
+        if message.pass_on and entries and entries[0].record.peer == peer:
             for other in self._contacts.orchestrators:
-                self._share(now, other, found[:1])
+                self._share(now, other, entries[:1])
         for lookup in self._lookups.values():
             if lookup.target == message.target:
-                lookup.answered(peer, found)
+                lookup.answered(peer, entries)
 
     def _learn(self, now: Instant, peer: PeerId, contact: Contact, known: ViewEntry) -> None:
         """Merge a record into the view. ``peer`` has sent it, as its own or as that of another peer."""
@@ -435,11 +435,11 @@ class Gossip:
 
         self._share(now, peer, self.view.closest(place_of(target), FIND_RECORDS_MOST, fit), target)
 
-    def _send_wanted(self, now: Instant, peer: PeerId, wanted: tuple[PeerId, ...]) -> None:
-        if wanted == (self.me,):
+    def _send_wanted(self, now: Instant, peer: PeerId, peers: tuple[PeerId, ...]) -> None:
+        if peers == (self.me,):
             self._send_own(now, peer)
             return
-        known = [self.view.get(who) or self._orchestrators.get(who) for who in wanted[:RECORDS_MOST]]
+        known = [self.view.get(who) or self._orchestrators.get(who) for who in peers[:RECORDS_MOST]]
         self._share(now, peer, [k for k in known if k is not None and not k.gone])
 
     def _versions(self, now: Instant, peer: PeerId, contact: Contact, message: m.PeerVersions) -> None:

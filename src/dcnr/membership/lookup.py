@@ -36,10 +36,10 @@ class Lookup:
             self._add(known)
 
     def _add(self, known: Iterable[ViewEntry]) -> None:
-        for one in known:
-            self._peers.setdefault(one.record.peer, one)
-            if one.record.peer == self.target:
-                self.found = one
+        for entry in known:
+            self._peers.setdefault(entry.record.peer, entry)
+            if entry.record.peer == self.target:
+                self.found = entry
 
     def to_ask(self, round_number: int) -> list[ViewEntry]:
         """Returns the peers to query in this round; none = the lookup is over."""

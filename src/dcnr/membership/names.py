@@ -74,15 +74,15 @@ class Names:
 
     def of(self, peer: str) -> str:
         """Returns the display name for an id or id prefix; ``peer`` itself unless exactly one PNode matches."""
-        found = self._with_prefix(peer)
-        if len(found) != 1:
+        matches = self._with_prefix(peer)
+        if len(matches) != 1:
             return peer
-        name = self._names[found[0]]
+        name = self._names[matches[0]]
         return f"{name} ({peer[:12]})" if self._ids or self._counts[name] > 1 else name
 
     def in_text(self, text: str) -> str:
         """The text with names in place of ids."""
-        return _IN_TEXT.sub(lambda found: found[0] if found[0][0] == "`" else self.of(found[0]), text)
+        return _IN_TEXT.sub(lambda match: match[0] if match[0][0] == "`" else self.of(match[0]), text)
 
     def unknown_in(self, text: str) -> set[str]:
         """Returns the words of a text that look like ids, but match no known PNode."""

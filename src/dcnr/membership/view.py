@@ -189,12 +189,12 @@ class View:
 
     def changed_after(self, number: int, most: int) -> list[ViewEntry]:
         """The peers that have changed since the change of that number, the oldest change first, at most so many."""
-        found: list[ViewEntry] = []
+        changed: list[ViewEntry] = []
         for known in reversed(self._peers.values()):
             if known.change <= number:
                 break
-            found.append(known)
-        return found[::-1][:most]
+            changed.append(known)
+        return changed[::-1][:most]
 
     def closest(self, target: int, count: int, fit: Callable[[ViewEntry], bool]) -> list[ViewEntry]:
         """Returns the ``count`` peers that pass ``fit`` and are closest to ``target`` by XOR distance, the closest first."""
@@ -205,10 +205,10 @@ class View:
             free = PLACE_BITS - bits
             first = target >> free << free
             begin, end = bisect_left(places, (first, "")), bisect_left(places, (first + (1 << free), ""))
-            found = [known for _, peer in places[begin:end] if fit(known := self._peers[peer])]
-            if len(found) >= count or bits == 0:
-                found.sort(key=lambda known: known.place ^ target)
-                return found[:count]
+            nearest = [known for _, peer in places[begin:end] if fit(known := self._peers[peer])]
+            if len(nearest) >= count or bits == 0:
+                nearest.sort(key=lambda known: known.place ^ target)
+                return nearest[:count]
             bits -= 1
 
     def sweep(self, now: Instant, keep: Callable[[PeerId], bool]) -> None:

@@ -71,9 +71,9 @@ class Graph:
 
     def __init__(self, name: str = "network", precision: str = "float32", param_precision: str = "") -> None:
         """``precision`` applies to activations and, unless ``param_precision`` is given, to parameters."""
-        for found in (precision, param_precision or precision):
-            if found not in PRECISIONS:
-                raise _problem(f"precision: found {found!r}, expected one of {', '.join(PRECISIONS)}")
+        for value in (precision, param_precision or precision):
+            if value not in PRECISIONS:
+                raise _problem(f"precision: found {value!r}, expected one of {', '.join(PRECISIONS)}")
         self.name = name
         self.precision = precision
         self.param_precision = param_precision

@@ -121,9 +121,9 @@ class Validation:
         given = self.given
         if not given.name.strip():
             self.problem(None, "name: found nothing, expected a name")
-        for key, found in (("precision", given.precision), ("param_precision", given.param_precision)):
-            if found not in PRECISIONS and not (key == "param_precision" and not found):
-                self.problem(None, f"{key}: found {found!r}, expected one of {', '.join(PRECISIONS)}")
+        for key, value in (("precision", given.precision), ("param_precision", given.param_precision)):
+            if value not in PRECISIONS and not (key == "param_precision" and not value):
+                self.problem(None, f"{key}: found {value!r}, expected one of {', '.join(PRECISIONS)}")
         if not given.nodes:
             self.problem(None, "nodes: found none, expected at least one")
         if len(given.nodes) > LIMITS.network_nodes:

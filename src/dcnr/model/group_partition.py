@@ -67,8 +67,8 @@ def cut(
     best = fill(high)
     for _ in range(_BISECTIONS if balanced and best else 0):
         middle = (low + high) / 2
-        if (found := fill(middle)) is None:
+        if (filled := fill(middle)) is None:
             low = middle
         else:
-            best, high = found, middle
+            best, high = filled, middle
     return best

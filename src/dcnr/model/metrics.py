@@ -51,9 +51,9 @@ def classes(network: Network, cost: CostSpec) -> int:
     """Returns the number of classes of a classification loss."""
     info = network.vnodes[cost.node_id]
     # A head that is fused with its loss computes the logits itself.
-    found = info.settings.get("out_dim")
-    if isinstance(found, int):
-        return found
+    out_dim = info.settings.get("out_dim")
+    if isinstance(out_dim, int):
+        return out_dim
     return info.inputs[0].shape[-1] if info.inputs[0].shape else 0
 
 

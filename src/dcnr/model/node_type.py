@@ -316,10 +316,10 @@ def compute_dtype(settings: Settings) -> str:
 
 def taken(settings: Settings, inputs: Inputs) -> Inputs:
     """Returns the input specs as a node's kernel sees them, with floating ones cast to its compute dtype."""
-    wanted = compute_dtype(settings)
-    if all(spec.dtype not in FLOATING or spec.dtype == wanted for spec in inputs):
+    dtype = compute_dtype(settings)
+    if all(spec.dtype not in FLOATING or spec.dtype == dtype for spec in inputs):
         return inputs
-    return tuple(replace(spec, dtype=wanted) if spec.dtype in FLOATING else spec for spec in inputs)
+    return tuple(replace(spec, dtype=dtype) if spec.dtype in FLOATING else spec for spec in inputs)
 
 
 def from_numpy(dtype: str) -> str:
@@ -355,10 +355,10 @@ def same_shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 def all_alike(settings: Settings, inputs: Inputs) -> Inputs:
     """Shape rule of elementwise types with several inputs, without broadcasting."""
-    for slot, found in enumerate(inputs):
-        expect_float(settings, found)
-        if found != inputs[0]:
-            raise Mismatch(f"found input {found} at slot {slot}, expected {inputs[0]} as at slot 0")
+    for slot, spec in enumerate(inputs):
+        expect_float(settings, spec)
+        if spec != inputs[0]:
+            raise Mismatch(f"found input {spec} at slot {slot}, expected {inputs[0]} as at slot 0")
     return inputs[:1]
 
 
@@ -412,7 +412,7 @@ def per_element(count: int) -> Count:
     """Returns the FLOPs estimate of an elementwise type with ``count`` per element. A transcendental function counts as eight."""
 
     def flops(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
-        return count * sum(found.elements for found in inputs)
+        return count * sum(spec.elements for spec in inputs)
 
     return flops
 

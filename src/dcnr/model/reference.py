@@ -49,14 +49,14 @@ def values(key: Key) -> str:
     if key.choices:
         return " | ".join(key.choices)
     names = {"int": "integer", "ints": "list of integers", "float": "number", "bool": "true | false", "str": "text"}
-    found = names[key.kind] if key.count is None else f"integer or list of {key.count}"
+    text = names[key.kind] if key.count is None else f"integer or list of {key.count}"
     if key.kind == "int" and key.least is not None and key.below is not None:
-        found += f", {_plain(key.least)} to {int(key.below) - 1}"
+        text += f", {_plain(key.least)} to {int(key.below) - 1}"
     elif key.least is not None:
-        found += f", at least {_plain(key.least)}"
+        text += f", at least {_plain(key.least)}"
     if key.kind == "float" and key.below is not None:
-        found += f", less than {_plain(key.below)}"
-    return found + (" or none" if key.none else "")
+        text += f", less than {_plain(key.below)}"
+    return text + (" or none" if key.none else "")
 
 
 def default(key: Key) -> str:

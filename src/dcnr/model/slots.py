@@ -69,12 +69,12 @@ def _misplaced(kind: NodeType | None, feed: SlotFeed, free: int | None) -> str:
     most = None if kind is None else kind.inputs
     if feed.slot < 0 or (most is not None and feed.slot >= most):
         return f"found {feed.key} {feed.slot} at {feed.name}, expected {slot_numbers(most)}"
-    found = f"found input slot {feed.slot} fed a second time by {feed.name}, expected one edge or input per slot"
+    problem = f"found input slot {feed.slot} fed a second time by {feed.name}, expected one edge or input per slot"
     if kind is None:
-        return found
+        return problem
     if free is None:
-        return f"{found}: {kind.name} has no free slot, so join the tensors first, with add or stack"
-    return f'{found}: write "{feed.key}: {free}" at this {"input" if feed.edge is None else "edge"}'
+        return f"{problem}: {kind.name} has no free slot, so join the tensors first, with add or stack"
+    return f'{problem}: write "{feed.key}: {free}" at this {"input" if feed.edge is None else "edge"}'
 
 
 def _missing(kind: NodeType, fed: dict[int, int | None]) -> Iterator[str]:

@@ -129,11 +129,11 @@ def register(kinds: Iterable[NodeType]) -> None:
         table.update(entries)
 
 
-def cost_target(type_name: str, settings: Settings, found: TensorSpec) -> TensorSpec:
+def cost_target(type_name: str, settings: Settings, spec: TensorSpec) -> TensorSpec:
     """Returns the spec of the target that a loss node of this type needs for its input."""
     target = CATALOGUE[type_name].target
     assert target is not None
-    return target(settings, found)
+    return target(settings, spec)
 
 
 def find_type(name: str) -> NodeType | str:

@@ -155,11 +155,11 @@ class Effects:
 
     async def damaged(self, keys: tuple[str, ...]) -> Mapping[str, str]:
         """Verifies the hashes of store objects, retrying while the store is unavailable. Returns the damaged keys with reasons."""
-        found: dict[str, str] = {}
+        damaged: dict[str, str] = {}
         for key in keys:
             # Retry each object separately: with a store that fails one call in five, a call for many would rarely succeed.
-            found.update((await self._from_store(partial(_check, key))).damaged)
-        return found
+            damaged.update((await self._from_store(partial(_check, key))).damaged)
+        return damaged
 
     async def copied(self, pairs: tuple[tuple[str, str], ...]) -> Mapping[str, str]:
         """Copies (source, target) objects, retrying while the store is unavailable. Returns the unreadable keys with reasons."""
@@ -261,8 +261,8 @@ class Effects:
 
         async def answer() -> None:
             try:
-                if (found := await flow) is not None:
-                    self.respond(request, found)
+                if (response := await flow) is not None:
+                    self.respond(request, response)
             except DCNRError as error:
                 self.refuse(request, error)
 

@@ -83,17 +83,17 @@ class Homes:
                 rest -= await self._shards(owner.record.dataset)
         if owners:
             named = {name for owner in owners for name in (owner.state.newest().manifest, owner.record.dataset)}
-            self._objects = {name: found for name, found in self._objects.items() if name in named}
+            self._objects = {name: hashes for name, hashes in self._objects.items() if name in named}
         return tuple(sorted(rest))
 
     async def _states(self, session: SessionId, manifest: Sha256) -> frozenset[Sha256]:
         if manifest not in self._objects:
-            data, found = await self._effects.read(manifest_key(session, manifest)), frozenset[Sha256]()
+            data, hashes = await self._effects.read(manifest_key(session, manifest)), frozenset[Sha256]()
             with suppress(ProtocolError):  # Nobody can serve it.
-                found = frozenset(
+                hashes = frozenset(
                     state.sha256 for state in CheckpointManifest.from_bytes(data or b"", manifest).states.values()
                 )
-            self._objects[manifest] = found
+            self._objects[manifest] = hashes
         return self._objects[manifest]
 
     async def _shards(self, dataset: str) -> frozenset[Sha256]:

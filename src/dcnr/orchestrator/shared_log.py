@@ -31,9 +31,9 @@ class SharedLog:
     async def append(self, data: bytes) -> bool:
         """Creates the next object; ``False`` = another orchestrator won the race, and its object was applied instead."""
         number = self.known + 1
-        found = await self._effects.write(self._key(number), data)
-        self._apply(number, data if found is None else found)
-        return found in (None, data)
+        existing = await self._effects.write(self._key(number), data)
+        self._apply(number, data if existing is None else existing)
+        return existing in (None, data)
 
     def _apply(self, number: int, data: bytes) -> None:
         if number > self.known:  # Otherwise it was read and written at the same time.

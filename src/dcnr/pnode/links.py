@@ -52,21 +52,21 @@ class LinkManager:
     def _link(self, addresses: tuple[str, ...], dial_at: Instant | None) -> LinkState:
         return LinkState(addresses=addresses, dial_at=dial_at, pause_s=self._limits.redial_first_s)
 
-    def deadline(self, wanted: Collection[PeerId]) -> list[Instant | None]:
-        """Returns the times of the pending dial attempts. ``wanted``: the peers that frames are waiting for."""
+    def deadline(self, peers: Collection[PeerId]) -> list[Instant | None]:
+        """Returns the times of the pending dial attempts. ``peers``: the peers that frames are waiting for."""
         return [
-            *(x.dial_at for p, x in self._links.items() if p in wanted and not x.up and not x.dialling),
+            *(x.dial_at for p, x in self._links.items() if p in peers and not x.up and not x.dialling),
             *(x.dial_at for a, x in self._bootstrap_links.items() if not x.dialling and not self._linked(a)),
         ]
 
-    def dial(self, now: Instant, wanted: Collection[PeerId]) -> None:
-        """Dials the peers ``wanted``, and the orchestrators at their bootstrap addresses, as far as the backoff allows."""
+    def dial(self, now: Instant, peers: Collection[PeerId]) -> None:
+        """Dials the peers ``peers``, and the orchestrators at their bootstrap addresses, as far as the backoff allows."""
         for peer, link in self._links.items():
-            if link.up or peer not in wanted:
+            if link.up or peer not in peers:
                 link.missed_since = None
             elif link.missed_since is None:
                 link.missed_since = now
-            if link.up or link.dialling or peer not in wanted or not link.addresses:
+            if link.up or link.dialling or peer not in peers or not link.addresses:
                 continue
             if link.dial_at is None or link.dial_at <= now:
                 link.dialling = True

@@ -266,7 +266,7 @@ class PNodeMachine:
             hosted=hosted,
             servings=self._servings.activity(),
             contributes={
-                s: found.ticket.model_name or found.network.definition.name for s, found in self._contributors.items()
+                s: each.ticket.model_name or each.network.definition.name for s, each in self._contributors.items()
             },
             quarantine=self._quarantine[0] if self._quarantine and self._now < self._quarantine[1] else None,
             restart=next(iter(self._restart), None),
@@ -486,7 +486,7 @@ class PNodeMachine:
             case m.Drain(on=on):
                 self._handover.drain(on)
             case m.MoveRefused(session=session):
-                if (found := hosts.get(session)) is not None and found.owner == peer:
+                if (hosted := hosts.get(session)) is not None and hosted.owner == peer:
                     self._handover.move_refused(session)
             case m.HomeCopied():
                 data = {

@@ -87,10 +87,10 @@ class NumpyDataClient(DataClient):
 
     async def columns(self, ref: RowsRef) -> dict[str, Any]:
         tensors = await self.rows(PeerId(""), ref)
-        found = {name: self._arrays.get(tensor.handle) for name, tensor in zip(ref.columns, tensors, strict=True)}
+        arrays = {name: self._arrays.get(tensor.handle) for name, tensor in zip(ref.columns, tensors, strict=True)}
         for tensor in tensors:
             self._arrays.release(tensor.handle)
-        return found
+        return arrays
 
 
 def check_reading(source: Sequence[str], reading: ReadOptions) -> None:
@@ -144,17 +144,17 @@ def _prepare(
         )
     given = [source] if isinstance(source, str | Path) else list(source)
     share = VALIDATION_SPLIT if reading.split is None else reading.split
-    with open_sources(data_from).as_files(given, progress) as found:
-        files = text.data_files(found.train)
-        name = reading.name or found.name or text.default_name(given[0])
+    with open_sources(data_from).as_files(given, progress) as paths:
+        files = text.data_files(paths.train)
+        name = reading.name or paths.name or text.default_name(given[0])
         chosen = choice != TableOptions()
         if is_table(files, table_options=chosen, text_field=reading.text_field, has_text=text.has_text):
             if reading.skip_unreadable:
                 raise UsageError("skip_unreadable applies to text, not to tables", argument="skip_unreadable")
-            parts = [files, text.data_files(found.validation)] if found.validation else [files]
-            prepared = _split_by_names(prepare_tables(parts, options, name=name, split=share), found)
+            parts = [files, text.data_files(paths.validation)] if paths.validation else [files]
+            prepared = _split_by_names(prepare_tables(parts, options, name=name, split=share), paths)
             return (
-                replace(prepared, in_place=in_place(prepared, found)) if found.uris and not reading.copy else prepared
+                replace(prepared, in_place=in_place(prepared, paths)) if paths.uris and not reading.copy else prepared
             )
         prepare = partial(
             text.prepare_text,
@@ -168,13 +168,13 @@ def _prepare(
             dask=reading.dask,
             progress=progress,
         )
-        if not found.validation:
+        if not paths.validation:
             return prepare(given, tokenizer=reading.tokenizer, split=share, files=files)
-        held_files = text.data_files(found.validation)
+        held_files = text.data_files(paths.validation)
         train = prepare(given, tokenizer=reading.tokenizer, split=0.0, files=files, others=held_files)
         with _tokenizer_file(train) as path:
             held = prepare(held_files, tokenizer=path, split=0.0, files=held_files)
-            return _split_by_names(with_validation(train, held), found)
+            return _split_by_names(with_validation(train, held), paths)
 
 
 def _split_by_names(prepared: PreparedDataset, files: Files) -> PreparedDataset:

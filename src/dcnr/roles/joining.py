@@ -156,11 +156,11 @@ def _check_named(community: Community, folder: HomeFolder) -> None:
 
 
 async def _read(store: Store, key: Callable[[int], str] = charter_key) -> list[bytes]:
-    found: list[bytes] = []
+    entries: list[bytes] = []
     with contextlib.suppress(NotFound):
         while True:
-            found.append(await store.get(key(len(found) + 1)))
-    return found
+            entries.append(await store.get(key(len(entries) + 1)))
+    return entries
 
 
 def _private_charter(folder: HomeFolder, founder: Path) -> bytes:

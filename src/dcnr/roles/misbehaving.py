@@ -69,11 +69,11 @@ class Liar:
         checks_done = 0
         while True:
             self.check()
-            timed = [one for one in self._misbehaviours if one.kind == TIMED]
+            timed = [lie for lie in self._misbehaviours if lie.kind == TIMED]
             if timed and checks_done % _CHECKS_PER_QUERY == 0 and (linked := orchestrators()):
                 idle = await self._others_idle(linked[0])
-                for one in timed:
-                    one.others_idle = idle
+                for lie in timed:
+                    lie.others_idle = idle
             checks_done += 1
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
@@ -81,10 +81,10 @@ class Liar:
         """Whether a PNode hosts nothing, so that it has time for audits. ``False`` if nobody knows."""
         with contextlib.suppress(DCNRError):
             async with OrchestratorClient(address, LIMITS, security=self._security) as client:
-                found: NodeList = await client.call(ListNodes(), LIMITS.dial_timeout_s)
+                listing: NodeList = await client.call(ListNodes(), LIMITS.dial_timeout_s)
             return any(
                 node.colour == "green" and not node.vnodes and node.descriptor.peer != self._security.peer
-                for node in found.nodes
+                for node in listing.nodes
             )
         return False
 

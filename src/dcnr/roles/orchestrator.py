@@ -135,11 +135,11 @@ async def _orchestrator(
 
     secret = secrets.token_bytes(_SECRET_BYTES)
     driver = Driver(CountedTable(NumpyBackend()), LIMITS)
-    wanted = None if mirror_given is None else mirror_url(mirror_given, store_url)
+    target = None if mirror_given is None else mirror_url(mirror_given, store_url)
     plain = await open_store(store_url, os.environ)
     open_mirror = partial(open_other, os.environ)
     sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
-    if wanted is None:
+    if target is None:
         await last_store.refuse_if_replaced(folder, plain)
     store = SharedStore(plain, driver.post)
     tables = RemoteTables(
@@ -169,7 +169,7 @@ async def _orchestrator(
         security = Security(signer=folder.key, peer=folder.peer, community=community, certificate=folder.certificate)
     lineage, mirror = await starting.begin(
         plain,
-        wanted,
+        target,
         sure=sure,
         peer=folder.peer,
         open=open_mirror,
@@ -283,13 +283,13 @@ async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:
         logger.warning("--upnp has no effect: this machine has no IPv4 address in a local network")
         return addresses
     host, _, port = local.rpartition(":")
-    found = await mapper.map(host, int(port))
-    if not found.host:
+    mapping = await mapper.map(host, int(port))
+    if not mapping.host:
         logger.warning(
-            "the router does not let others in: %s. Forward port %s to %s in its settings", found.reason, port, host
+            "the router does not let others in: %s. Forward port %s to %s in its settings", mapping.reason, port, host
         )
         return addresses
-    outer = join_address(found.host, found.port)
+    outer = join_address(mapping.host, mapping.port)
     # The first machine outside needs this address to join, so nobody can have confirmed it.
     logger.info("invites also name the router's address %s, which nobody outside has tried yet", outer)
     return *addresses, outer

@@ -34,9 +34,9 @@ def pretrained(
     where = hub.located(source, revision)
     if isinstance(where, Path):
         return read_pretrained(where, context=context)
-    found = hub.find(*where)
-    read_definition(hub.describe(found), context=context)  # What is not supported need not be downloaded.
-    return read_pretrained(hub.download(found, on_progress), context=context, origin=found.origin)
+    repo = hub.find(*where)
+    read_definition(hub.describe(repo), context=context)  # What is not supported need not be downloaded.
+    return read_pretrained(hub.download(repo, on_progress), context=context, origin=repo.origin)
 
 
 def save_pretrained(weights: Weights, folder: str | Path, on_progress: Progress | None = None) -> str:

@@ -86,9 +86,9 @@ class StoreEffects:
             return StoreFailed(id=id, reason=f"{key} exists and cannot be read: {error}")
 
     async def _check(self, key: str) -> None:
-        found = await self._store.sha256(key)
-        if found != _hash_in(key):
-            raise CorruptObject(f"the hash of its bytes is {found}")
+        actual = await self._store.sha256(key)
+        if actual != _hash_in(key):
+            raise CorruptObject(f"the hash of its bytes is {actual}")
 
     async def _copy(self, source: str, target: str) -> None:
         with contextlib.suppress(AlreadyExists):  # It has the same bytes, because its name is the hash.

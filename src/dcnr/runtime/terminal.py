@@ -10,9 +10,9 @@ _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 def escape_controls(text: str) -> str:
     """Show control characters as ``\\u001b``. JSON stays valid and keeps its value."""
-    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def strip_controls(text: str, keep: str = "") -> str:
     """Remove the control characters that are not in ``keep``, for generated text that people read."""
-    return _CONTROL.sub(lambda found: found[0] * (found[0] in keep), text)
+    return _CONTROL.sub(lambda match: match[0] * (match[0] in keep), text)

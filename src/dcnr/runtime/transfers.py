@@ -114,8 +114,8 @@ class Transfers:
 
     async def _obtain(self, effect: Obtain) -> Event:
         # In the thread that also deletes objects, so that one that is found here stays.
-        found = await self._loop.run_in_executor(self._thread, self._read_local, effect.session, effect.sha256)
-        if found is None:
+        local = await self._loop.run_in_executor(self._thread, self._read_local, effect.session, effect.sha256)
+        if local is None:
             data = await self._remote.get_object(
                 effect.peer, effect.session, effect.sha256, effect.token, effect.address
             )
@@ -125,8 +125,8 @@ class Transfers:
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
     def _read_local(self, session: SessionId, sha256: Sha256) -> bytes | None:
-        found = self._home.snapshot(session, sha256)
-        return self._home.peer_snapshot(session, sha256) if found is None else found
+        data = self._home.snapshot(session, sha256)
+        return self._home.peer_snapshot(session, sha256) if data is None else data
 
     def _keep(self, effect: Keep) -> tuple[Sha256, int]:
         try:
@@ -207,16 +207,16 @@ class Transfers:
             self._post(Fetched(id=id, tensors=tensors))
 
     async def _retained(self, effect: FetchRetained) -> tuple[TensorRef, ...]:
-        found: list[TensorRef] = []
+        retained: list[TensorRef] = []
         try:
             for ref in effect.tensors:
                 data = await self._read_retained(effect, Sha256(ref.digest or ""))
-                found.append(replace(self._tensor(ref, data), digest=ref.digest))
+                retained.append(replace(self._tensor(ref, data), digest=ref.digest))
         except (DCNRError, OSError, ValueError) as error:
-            for tensor in found:
+            for tensor in retained:
                 self._table.release(tensor.handle)
             raise NotFound(str(error)) from error
-        return tuple(found)
+        return tuple(retained)
 
     async def _read_retained(self, effect: FetchRetained, sha256: Sha256) -> bytes:
         if effect.peer:

@@ -43,9 +43,9 @@ def spelled(name: str, names: Collection[str]) -> str:
     if name in names:
         return name
     for form in (lambda text: normalize("NFC", text), _folded):
-        wanted = form(name)
-        if found := [other for other in names if form(other) == wanted]:
-            return found[0] if len(found) == 1 else name
+        key = form(name)
+        if matches := [other for other in names if form(other) == key]:
+            return matches[0] if len(matches) == 1 else name
     return name
 
 
@@ -63,11 +63,11 @@ def applied(definition: Definition, columns: Pairs) -> Definition:
     """Returns the definition with its inputs and costs reading the given columns."""
     if not columns:
         return definition
-    found = dict(columns)
+    mapping = dict(columns)
     return replace(
         definition,
-        inputs=tuple(replace(entry, column=found.get(entry.name, entry.column)) for entry in definition.inputs),
-        costs=tuple(replace(cost, target=found.get(cost.target, cost.target)) for cost in definition.costs),
+        inputs=tuple(replace(entry, column=mapping.get(entry.name, entry.column)) for entry in definition.inputs),
+        costs=tuple(replace(cost, target=mapping.get(cost.target, cost.target)) for cost in definition.costs),
     )
 
 
@@ -76,9 +76,9 @@ def described(source: str, columns: Sequence[Column]) -> str:
     return f"{source} has {listed(f'{c.name} {c.dtype} {list(c.shape)}' for c in columns)}"
 
 
-def made_of_several(wanted: Wanted) -> Wanted:
+def made_of_several(columns: Wanted) -> Wanted:
     """Returns those of the user's choices that combine several columns into one."""
-    return {name: given for name, given in wanted.items() if not isinstance(given, str) or RANGE in given}
+    return {name: given for name, given in columns.items() if not isinstance(given, str) or RANGE in given}
 
 
 def missing(
@@ -110,8 +110,8 @@ class AvailableColumns:
         if column in self.text:
             return f"Column {column!r} contains text: --classes {quote(column)} numbers its values"
         count = math.prod(shape)
-        if count > 1 and all(c.shape != tuple(shape) for c in self.columns) and (found := self._neighbours(count)):
-            option = f"--column {quote(f'{name}={found}')}"
+        if count > 1 and all(c.shape != tuple(shape) for c in self.columns) and (span := self._neighbours(count)):
+            option = f"--column {quote(f'{name}={span}')}"
             add = f"add the files with `dcnr data add FILE {option}`" if self.stored else f"add {option}"
             return f"To read {count} columns as one, {add}"
         if self.text and dtype == "int64" and not shape:
@@ -267,9 +267,9 @@ def _target(
     needs = {cost.name: every[cost.name] for cost in costs}
     first = costs[0]
     if len(set(needs.values())) > 1:
-        found = ", ".join(f"{name!r} needs {dtype} {list(shape)}" for name, (dtype, shape) in needs.items())
+        listing = ", ".join(f"{name!r} needs {dtype} {list(shape)}" for name, (dtype, shape) in needs.items())
         raise InvalidData(
-            f"{_place(first.at)}costs name no targets and need different columns: {found}; {has}. Name them in the model "
+            f"{_place(first.at)}costs name no targets and need different columns: {listing}; {has}. Name them in the model "
             "file with the key target"
         )
     dtype, shape = needs[first.name]
@@ -327,10 +327,10 @@ def _pairs(definition: Definition, reads: Mapping[str, str], targets: Mapping[st
     changed = {i.name: reads[i.name] for i in definition.inputs if i.column != reads[i.name]}
     changed |= {cost.target: targets[cost.name] for cost in definition.costs if cost.target != targets[cost.name]}
     pairs = tuple(sorted(changed.items()))
-    found = applied(definition, pairs)
-    wrong = [entry.name for entry in found.inputs if entry.column != reads[entry.name]]
+    mapped = applied(definition, pairs)
+    wrong = [entry.name for entry in mapped.inputs if entry.column != reads[entry.name]]
     wrong += [
-        old.target for old, new in zip(definition.costs, found.costs, strict=True) if new.target != targets[old.name]
+        old.target for old, new in zip(definition.costs, mapped.costs, strict=True) if new.target != targets[old.name]
     ]
     if wrong:
         raise UsageError(

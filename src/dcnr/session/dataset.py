@@ -180,16 +180,16 @@ class Manifest:
     def kept(self) -> dict[str, tuple[str, str]]:
         """The hidden columns that only keep class numbers (:func:`kept_name`), each with its source and the column that models read."""
         names = {column.name for column in self.stored}
-        found: dict[str, tuple[str, str]] = {}
+        kept: dict[str, tuple[str, str]] = {}
         for name in (entry.column for entry in self.classes):
             # Names may contain the same mark themselves.
             place = name.find(_KEPT)
             while place > 0 and name.endswith(")"):
                 into = name[place + len(_KEPT) : -1]
                 if into in names:
-                    found[name] = name[:place], into
+                    kept[name] = name[:place], into
                 place = name.find(_KEPT, place + 1)
-        return found
+        return kept
 
     def labels_in(self, column: str) -> dict[str, tuple[str, ...]]:
         """Returns the class labels of a column: its own under '', and those of the columns that were merged into it under their names."""

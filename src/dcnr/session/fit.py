@@ -57,7 +57,7 @@ def conversions(network: Network, data: Sequence[Column], columns: Pairs) -> dic
         if name in stored:
             needed = Column(name=name, dtype=dtype, shape=shape)
             needs.setdefault(name, set()).add(needed if converts(stored[name], dtype, shape) else stored[name])
-    return {name: found.pop() for name, found in needs.items() if len(found) == 1 and stored[name] not in found}
+    return {name: dtypes.pop() for name, dtypes in needs.items() if len(dtypes) == 1 and stored[name] not in dtypes}
 
 
 def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
@@ -73,18 +73,18 @@ def context_of(network: Network, manifest: Manifest, recipe: Recipe) -> int:
     mapped = dict(recipe.columns)
     if unknown := mapped.keys() - {i.name for i in definition.inputs} - {c.target for c in network.definition.costs}:
         raise UsageError(f"columns: model {definition.name!r} has no input and no target {min(unknown)!r}")
-    wanted: list[tuple[str, str, str, Column | None, str, tuple[int, ...]]] = []
+    needs: list[tuple[str, str, str, Column | None, str, tuple[int, ...]]] = []
     for entry in definition.inputs:
         # Clients of the first release do not choose columns: an input whose column is missing reads the first one.
         first = entry.column == entry.name and entry.name not in mapped
-        found = input_column(columns, entry.column) if first else named.get(entry.column)
-        wanted.append((f"input {entry.name!r}", entry.name, entry.column, found, entry.dtype, entry.shape))
+        stored = input_column(columns, entry.column) if first else named.get(entry.column)
+        needs.append((f"input {entry.name!r}", entry.name, entry.column, stored, entry.dtype, entry.shape))
     targets = network.cost_targets()
     for written, cost, target in zip(network.definition.costs, definition.costs, targets, strict=True):
-        found = named.get(cost.target)
-        wanted.append((f"cost {cost.name!r}", written.target, cost.target, found, target.dtype, target.shape))
+        stored = named.get(cost.target)
+        needs.append((f"cost {cost.name!r}", written.target, cost.target, stored, target.dtype, target.shape))
     offered = described(f"dataset {manifest.name!r}", columns)
-    for what, name, read, column, dtype, shape in wanted:
+    for what, name, read, column, dtype, shape in needs:
         if column is None:
             raise InvalidData(missing(what, name, read, dtype, shape, offered, AvailableColumns(columns=columns)))
         if (column.dtype, column.shape) != (dtype, shape):
@@ -113,11 +113,11 @@ def _check_classes(network: Network, definition: Definition, manifest: Manifest)
     """Check that costs have as many classes as the columns with labels that they read."""
     labels = {entry.column: len(entry.labels) for entry in manifest.classes}
     for cost in definition.costs:
-        known, found = classes(network, cost), labels.get(cost.target, 0)
-        if known < found:
+        known, count = classes(network, cost), labels.get(cost.target, 0)
+        if known < count:
             raise InvalidData(
-                f"cost {cost.name!r} has {known} classes, but column {cost.target!r} of dataset {manifest.name!r} has {found}: "
-                f"the model needs at least {found}"
+                f"cost {cost.name!r} has {known} classes, but column {cost.target!r} of dataset {manifest.name!r} has {count}: "
+                f"the model needs at least {count}"
             )
 
 

@@ -48,11 +48,11 @@ class Lineage:
 
     def former_ids(self, record: Record) -> list[SessionId]:
         """The ids that a session had, or would have had, in the stores before this one."""
-        found = []
+        ids = []
         for store in reversed(self.stores[1:]):
             record = replace(record, nonce=record.nonce.removesuffix(_nonce_suffix(store)))
-            found.append(record.id)
-        return found
+            ids.append(record.id)
+        return ids
 
     def statement(self, community: str) -> bytes:
         """Returns the statement of ancestry that PNodes keep and gossip, so that an orchestrator of an older store learns of this one."""

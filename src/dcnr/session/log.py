@@ -295,7 +295,7 @@ class SessionState:
 
     def to_json(self) -> dict[str, Any]:
         """Serializes the state for ``Acquire`` and placement entries, which embed it so that readers need not replay the whole log."""
-        found = {
+        value = {
             "state": self.status,
             "reason": self.reason,
             "instance": self.instance,
@@ -312,10 +312,10 @@ class SessionState:
             **({"contributed": True} if self.data_parallel else {}),
         }
         if not self.extensions:
-            return found
+            return value
         # Orchestrators of the first release would ignore the extensions. Without ``state`` here, they refuse to read this.
-        extended = {"state": found.pop("state"), "extensions": [e.to_json() for e in self.extensions]}
-        return {**found, "extended": extended}
+        extended = {"state": value.pop("state"), "extensions": [e.to_json() for e in self.extensions]}
+        return {**value, "extended": extended}
 
 
 def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:

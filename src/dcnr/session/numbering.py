@@ -49,12 +49,12 @@ class Learned:
         if self.manifest is None:
             return {}
         kept = self.manifest.kept
-        found = {kept.get(entry.column, (entry.column,))[0]: entry.labels for entry in self.manifest.classes}
+        labels = {kept.get(entry.column, (entry.column,))[0]: entry.labels for entry in self.manifest.classes}
         read = dict(self.columns)
         # New files may have the column under the name of what reads it.
-        found = {name: found[column] for name, column in read.items() if column in found} | found
+        labels = {name: labels[column] for name, column in read.items() if column in labels} | labels
         named = {column: read.get(name, name) for name, column in columns.items() if isinstance(column, str)}
-        return found | {column: found[former] for column, former in named.items() if former in found}
+        return labels | {column: labels[former] for column, former in named.items() if former in labels}
 
 
 def check_numbers(learned: Learned, definition: Definition, columns: Pairs, manifest: Manifest) -> list[str]:

@@ -51,14 +51,14 @@ class Origin:
     def servers(self) -> tuple[str, ...]:
         """``HOST:PORT`` of every web server with files. Empty if no PNode would read all files itself, because some are in
         buckets or there are too many servers."""
-        found: dict[str, None] = {}
+        servers: dict[str, None] = {}
         for file in (*self.train, *self.validation):
             scheme, _, rest = file.uri.partition("://")
             host = rest.partition("/")[0].lower()
             if scheme not in _PORTS:
                 return ()
-            found[host if host.rpartition(":")[2].isdecimal() else f"{host}:{_PORTS[scheme]}"] = None
-        return tuple(found) if len(found) <= SERVERS_MOST else ()
+            servers[host if host.rpartition(":")[2].isdecimal() else f"{host}:{_PORTS[scheme]}"] = None
+        return tuple(servers) if len(servers) <= SERVERS_MOST else ()
 
     def files(self, split: str) -> tuple[OriginFile, ...]:
         """Returns the files that contain the rows of a split, and perhaps those of the other split too."""
@@ -127,8 +127,8 @@ def origin_problem(origin: Origin, train: int, validation: int) -> str | None:
         expected: tuple[int, int] = (train + validation, 0)
     else:
         expected = (train, validation)
-    found = (rows_of(origin.train), rows_of(origin.validation))
-    return None if found == expected else f"its files have {found[0]} and {found[1]} rows, expected {expected}"
+    actual = (rows_of(origin.train), rows_of(origin.validation))
+    return None if actual == expected else f"its files have {actual[0]} and {actual[1]} rows, expected {expected}"
 
 
 def _is_sha256(text: object) -> bool:

@@ -368,10 +368,10 @@ class Recipe(RecipeOptions):
         return replace(self, optimizer=replace(self.optimizer, muon_dtype=_before(Optimizer)["muon_dtype"]))
 
     def to_json(self) -> dict[str, Any]:
-        found = _json(self)
+        value = _json(self)
         if self.columns:
-            found["columns"] = dict(self.columns)
-        return found
+            value["columns"] = dict(self.columns)
+        return value
 
     @staticmethod
     def from_json(data: dict[str, Any]) -> Recipe:
@@ -442,17 +442,17 @@ def check_sampling_seed(seed: int) -> None:
         raise _wrong("seed", f"must be from {least} to {most}, found {_shown(seed)}")
 
 
-def _expect_made(what: str, found: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
+def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
     """Raises :class:`UsageError` with the right function if a name (``"adamw"``) or a function was given."""
-    if isinstance(found, kind):
+    if isinstance(value, kind):
         return
     from dcnr.model.types import nearest  # Loads all node types, which `dcnr --help` does not need.
 
     names = {maker.__name__.lower(): f"dcnr.{maker.__name__}(...)" for maker in makers}
-    word = found if isinstance(found, str) else getattr(found, "__name__", "")
+    word = value if isinstance(value, str) else getattr(value, "__name__", "")
     meant = nearest(word.lower(), tuple(names), "none").strip("'")
     expected = names.get(meant, f"one of {', '.join(names.values())}")
-    raise UsageError(f"{what}: found {_shown(found)}, expected {expected}")
+    raise UsageError(f"{what}: found {_shown(value)}, expected {expected}")
 
 
 def _wrong(argument: str, problem: str) -> UsageError:

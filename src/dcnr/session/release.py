@@ -162,14 +162,14 @@ class Release:
             value["tokenizer"] = None if value["tokenizer"] is None else TokenizerRef(**value["tokenizer"])
             value["rewrites"] = tuple(value["rewrites"])
             value["columns"] = tuple((name, column) for name, column in value["columns"])
-            found = Release(**value)
-            if wrong := _wrong(found):
+            release = Release(**value)
+            if wrong := _wrong(release):
                 raise ValueError(f"{wrong} is not what it should be")
-            if found.to_bytes() != data:
+            if release.to_bytes() != data:
                 raise ValueError("not in canonical form")
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             raise ProtocolError(f"malformed release: {error}") from error
-        return found
+        return release
 
 
 def _wrong(release: Release) -> str:

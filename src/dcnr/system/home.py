@@ -214,8 +214,8 @@ class HomeFolder:
         path = _object(self.path / "serving", sha256)
         try:
             with path.open("rb") as file:
-                found = hashlib.file_digest(file, "sha256").hexdigest()
-            if found == sha256:
+                actual = hashlib.file_digest(file, "sha256").hexdigest()
+            if actual == sha256:
                 os.utime(path)  # Mark it as recently used.
                 return str(path)
         except FileNotFoundError:
@@ -230,9 +230,9 @@ class HomeFolder:
 
     def trim_weights(self, keep: frozenset[Sha256], most_bytes: int) -> None:
         names = {_object(self.path, sha256).name for sha256 in keep}
-        found = [(path, path.stat()) for path in (self.path / "serving").glob("*") if path.name not in names]
+        files = [(path, path.stat()) for path in (self.path / "serving").glob("*") if path.name not in names]
         size = 0
-        for path, stat in sorted(found, key=lambda each: -each[1].st_mtime):
+        for path, stat in sorted(files, key=lambda each: -each[1].st_mtime):
             size += stat.st_size
             if size > most_bytes:
                 path.unlink(missing_ok=True)

@@ -126,16 +126,16 @@ async def _find(host: str) -> IgdDevice | None:
     from async_upnp_client.profiles.igd import IgdDevice
     from async_upnp_client.search import async_search
 
-    found: dict[str, None] = {}
+    locations: dict[str, None] = {}
 
     async def answered(headers: Any) -> None:
         # The description must be on the machine that answered: it could otherwise make us call any other one.
         location = str(headers.get("location", ""))
         if urlsplit(location).hostname == headers.get("_host"):
-            found[location] = None
+            locations[location] = None
 
     await async_search(answered, timeout=_SEARCH_S, search_target=_TARGET, source=(host, 0))
-    for location in found:
+    for location in locations:
         device = await UpnpFactory(AiohttpRequester(_CALL_S), non_strict=True).async_create_device(location)
         return IgdDevice(device, None)
     return None

@@ -106,8 +106,8 @@ class Bounds:
             return bounds, f"nothing but zeros for {FIRST_STEPS} steps"
         if bounds.norm.outside >= UNUSUAL_STEPS:
             least, most = (math.exp(min(self.norm.mean + side * self.norm.distance, 700)) for side in (-1, 1))
-            found = sum(measure.norm for measure in measures) / len(measures)
-            return Bounds(), f"norm {found:.3g}, expected {least:.3g} to {most:.3g}"
+            average = sum(measure.norm for measure in measures) / len(measures)
+            return Bounds(), f"norm {average:.3g}, expected {least:.3g} to {most:.3g}"
         if bounds.cosine.outside >= UNUSUAL_STEPS:
             least = self.cosine.mean - self.cosine.distance
             return Bounds(), f"cosine to the mean of earlier directions {cosine:.2f}, expected at least {least:.2f}"

@@ -438,17 +438,17 @@ def _field(value: dict[str, Any], name: str) -> Any:
 
 
 def _number(value: dict[str, Any], name: str, least: int) -> int:
-    found = _field(value, name)
-    if type(found) is not int or not least <= found <= NUMBER_MOST:
-        raise ValueError(f"{name}: expected an integer from {least}, found {_abbreviated(found)}")
-    return found
+    number = _field(value, name)
+    if type(number) is not int or not least <= number <= NUMBER_MOST:
+        raise ValueError(f"{name}: expected an integer from {least}, found {_abbreviated(number)}")
+    return number
 
 
 def _flag(value: dict[str, Any], name: str) -> bool:
-    found = _field(value, name)
-    if not isinstance(found, bool):
-        raise ValueError(f"{name}: expected true or false, found {_abbreviated(found)}")
-    return found
+    flag = _field(value, name)
+    if not isinstance(flag, bool):
+        raise ValueError(f"{name}: expected true or false, found {_abbreviated(flag)}")
+    return flag
 
 
 def _test(value: dict[str, Any]) -> bool:
@@ -458,11 +458,11 @@ def _test(value: dict[str, Any]) -> bool:
 
 
 def _name(value: dict[str, Any]) -> str:
-    found = _field(value, "name")
-    printable = isinstance(found, str) and found.isprintable() and found == found.strip()
-    if not printable or not 0 < len(found) <= NAME_CHARACTERS:
-        raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_abbreviated(found)}")
-    return str(found)
+    name = _field(value, "name")
+    printable = isinstance(name, str) and name.isprintable() and name == name.strip()
+    if not printable or not 0 < len(name) <= NAME_CHARACTERS:
+        raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_abbreviated(name)}")
+    return str(name)
 
 
 def is_id(text: object) -> bool:
@@ -471,15 +471,15 @@ def is_id(text: object) -> bool:
 
 
 def _ids(value: dict[str, Any], name: str) -> tuple[str, ...]:
-    found = _field(value, name)
-    if not isinstance(found, list):
-        raise ValueError(f"{name}: expected a list, found {_abbreviated(found)}")
-    for one in found:
-        if not is_id(one):
-            raise ValueError(f"{name}: expected 64 hexadecimal characters, found {_abbreviated(one)}")
-    if len(set(found)) != len(found):
+    ids = _field(value, name)
+    if not isinstance(ids, list):
+        raise ValueError(f"{name}: expected a list, found {_abbreviated(ids)}")
+    for item in ids:
+        if not is_id(item):
+            raise ValueError(f"{name}: expected 64 hexadecimal characters, found {_abbreviated(item)}")
+    if len(set(ids)) != len(ids):
         raise ValueError(f"{name}: one is there twice")
-    return tuple(found)
+    return tuple(ids)
 
 
 def _optional_ids(value: dict[str, Any], name: str) -> tuple[str, ...] | None:
@@ -487,13 +487,13 @@ def _optional_ids(value: dict[str, Any], name: str) -> tuple[str, ...] | None:
 
 
 def _limits(value: dict[str, Any]) -> dict[str, int]:
-    found = _field(value, "limits")
-    if not isinstance(found, dict):
-        raise ValueError(f"limits: expected an object, found {_abbreviated(found)}")
-    for name, limit in found.items():
+    limits = _field(value, "limits")
+    if not isinstance(limits, dict):
+        raise ValueError(f"limits: expected an object, found {_abbreviated(limits)}")
+    for name, limit in limits.items():
         if not name.isidentifier() or type(limit) is not int or not 0 <= limit <= NUMBER_MOST:
             raise ValueError(f"limits: expected names with integers, found {_abbreviated({name: limit})}")
-    return found
+    return limits
 
 
 def _abbreviated(value: object) -> str:

@@ -194,7 +194,7 @@ class Evidence:
 
 
 def _each(hashes: Mapping[Any, Iterable[Sha256]]) -> Iterable[Sha256]:
-    return (sha256 for found in hashes.values() for sha256 in found)
+    return (sha256 for each in hashes.values() for sha256 in each)
 
 
 # --- as it is stored, and as a file --------------------------------------------------------------------------

@@ -370,7 +370,7 @@ class Ledger:
                 [*place, settled.entry, [[s.first, s.last, s.result, s.flops] for s in settled.spans]]
                 for place, settled in self._settled.items()
             ],
-            "obstacles": {session: dict(found) for session, found in self.obstacles.items()},
+            "obstacles": {session: dict(counts) for session, counts in self.obstacles.items()},
         }
 
     def _restore(self, value: Mapping[str, Any]) -> None:
@@ -387,8 +387,8 @@ class Ledger:
                 for session, instance, peer, entry, spans in value["settled"]
             }
             obstacles = {
-                SessionId(_name(session)): {_name(obstacle): _count(steps) for obstacle, steps in found.items()}
-                for session, found in value.get("obstacles", {}).items()  # Earlier releases write none.
+                SessionId(_name(session)): {_name(obstacle): _count(steps) for obstacle, steps in counts.items()}
+                for session, counts in value.get("obstacles", {}).items()  # Earlier releases write none.
             }
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise ProtocolError(f"malformed state of the ledger: {error}") from error

@@ -77,8 +77,8 @@ class Certificates:
 
     def __iter__(self) -> Iterator[tuple[str, OperatorCertificate]]:
         """Yields each certificate with the key of its operator."""
-        for found in self._by_subject.values():
-            yield from found.items()
+        for certificates in self._by_subject.values():
+            yield from certificates.items()
 
     def newest(self, operator: str, subject: str) -> OperatorCertificate | None:
         return self._by_subject.get(subject, {}).get(operator)
@@ -99,8 +99,8 @@ class Certificates:
         """
         own = self._by_subject.get(peer, {})
         revoked = {operator for operator, certificate in own.items() if not certificate.until_unix_s}
-        for found in (own, self._by_subject.get(invite, {})):
-            for operator, certificate in found.items():
+        for by_operator in (own, self._by_subject.get(invite, {})):
+            for operator, certificate in by_operator.items():
                 if operator in operators and operator not in revoked and certificate.until_unix_s > now_unix_s:
                     return operator
         return ""

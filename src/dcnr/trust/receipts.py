@@ -325,4 +325,4 @@ class Bookkeeper:
 
 def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:
     """Turns each mapping by microbatch number into a tuple in microbatch order."""
-    return {key: tuple(value for _, value in sorted(found.items())) for key, found in values.items()}
+    return {key: tuple(value for _, value in sorted(by_index.items())) for key, by_index in values.items()}

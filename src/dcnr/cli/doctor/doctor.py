@@ -78,12 +78,12 @@ def check_proxy(environment: Mapping[str, str]) -> Check:
     if not proxies:
         return Check(name="proxy", found="none")
     spared = {part.strip() for part in environment.get("no_proxy", environment.get("NO_PROXY", "")).split(",")}
-    found = ", ".join(proxies)
+    listing = ", ".join(proxies)
     if "*" in spared or spared.issuperset(LOOPBACK):
-        return Check(name="proxy", found=f"{found}, but not for this machine itself")
+        return Check(name="proxy", found=f"{listing}, but not for this machine itself")
     return Check(
         name="proxy",
-        found=f"{found}, also for connections to this machine itself",
+        found=f"{listing}, also for connections to this machine itself",
         fix=f"export no_proxy={','.join(sorted(spared - {''} | {*LOOPBACK}))}",
     )
 
@@ -201,13 +201,13 @@ def check_computing(minutes: float) -> Check:
     from dcnr.cli.doctor.computing import examine
     from dcnr.system.memory import available_bytes
 
-    found = examine(60 * minutes, _cores(), available_bytes())
-    compared = f"{found.results:,} results and {size(found.memory_bytes)} of memory"
-    if not found.faults:
+    report = examine(60 * minutes, _cores(), available_bytes())
+    compared = f"{report.results:,} results and {size(report.memory_bytes)} of memory"
+    if not report.faults:
         return Check(name="computing", found=f"{compared} were the same every time")
     return Check(
         name="computing",
-        found=f"{compared} were compared, and not all were the same: {'; '.join(found.faults)}",
+        found=f"{compared} were compared, and not all were the same: {'; '.join(report.faults)}",
         fix="this machine cannot take part in training. Usual causes are overclocking, heat and faulty memory: set the clocks of "
         "processor and memory to their normal values, clean the fans, and test the memory (memtest86+)",
         fatal=True,

@@ -30,21 +30,21 @@ def measure() -> dict[str, Any]:
     if done.returncode != 0:
         last = done.stderr.strip().splitlines()[-1:]
         raise ComputeError(f"the portable kernels failed: {last[0] if last else f'exit {done.returncode}'}")
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    result: dict[str, Any] = json.loads(done.stdout)
+    return result
 
 
 def read(file: Path) -> dict[str, Any]:
     """Read the result of :func:`measure` from another machine. Raises :class:`UsageError`."""
     try:
-        found: Any = json.loads(file.read_text())
+        saved: Any = json.loads(file.read_text())
     except OSError as error:
         raise UsageError(f"--against {file}: cannot be read: {error.strerror}") from error
     except ValueError:
-        found = None
-    match found:
+        saved = None
+    match saved:
         case {"cpu": dict(), "numeric_class": str(), "class_facts": list(), "kernels": dict()}:
-            return dict(found)
+            return dict(saved)
         case _:
             raise UsageError(f"--against {file}: expected the output of `dcnr doctor --numeric`")
 
@@ -62,15 +62,15 @@ def compare(here: dict[str, Any], there: dict[str, Any]) -> dict[str, Any]:
 
 def cpu() -> dict[str, str]:
     """The CPU's name, or only its architecture if the operating system does not know the name."""
-    found = {"architecture": platform.machine()}
+    facts = {"architecture": platform.machine()}
     information = Path("/proc/cpuinfo")
     lines = information.read_text().partition("\n\n")[0].splitlines() if information.exists() else []
     values = {key.strip(): value.strip() for key, _, value in (line.partition(":") for line in lines)}
-    found |= {key: values[key] for key in _CPU_KEYS if key in values}
+    facts |= {key: values[key] for key in _CPU_KEYS if key in values}
     if "flags" in values:
         flags = values["flags"].split()
-        found["instructions"] = " ".join(name for name in ("avx2", "fma", "avx512f") if name in flags)
-    return found
+        facts["instructions"] = " ".join(name for name in ("avx2", "fma", "avx512f") if name in flags)
+    return facts
 
 
 def main() -> int:
@@ -82,8 +82,8 @@ def main() -> int:
     from dcnr.compute import numeric_class
 
     name, facts, _ = numeric_class.measure(1, portable=True)
-    found = {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}
-    sys.stdout.write(json.dumps(found) + "\n")
+    result = {"cpu": cpu(), "numeric_class": name, "class_facts": facts, "kernels": numeric_class.kernels()}
+    sys.stdout.write(json.dumps(result) + "\n")
     return 0
 
 

@@ -78,9 +78,9 @@ def print_changes(draft: Draft) -> None:
     say(f"{str(newest).capitalize()} of the charter of {newest.charter.name!r}, community {draft.charters.community}")
     if len(newest.charter.previous) > 1:
         say("It ends a fork: it replaces the versions that compete, and what followed them.")
-    for one in newest.charter.previous:
-        say(f"  compared with {known[one]}:")
-        for line in _differences(known[one].charter, newest.charter):
+    for previous in newest.charter.previous:
+        say(f"  compared with {known[previous]}:")
+        for line in _differences(known[previous].charter, newest.charter):
             say(f"    {line}")
 
 

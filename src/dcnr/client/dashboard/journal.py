@@ -122,18 +122,18 @@ class Journal:
 
     def incidents(self, names: Names) -> list[dict[str, Any]]:
         """Returns the incidents as JSON data, the newest first."""
-        for one in self._incidents:
-            one.name = one.name or names.of(one.peer[:12])
+        for incident in self._incidents:
+            incident.name = incident.name or names.of(incident.peer[:12])
         return [
             {
-                "peer": one.peer,
-                "name": one.name,
-                "unix_s": one.unix_s,
-                "reason": one.reason[:TEXT_CHARACTERS],
-                "settled": one.settled,
-                "text": " ".join(one.sentences(names)),
+                "peer": incident.peer,
+                "name": incident.name,
+                "unix_s": incident.unix_s,
+                "reason": incident.reason[:TEXT_CHARACTERS],
+                "settled": incident.settled,
+                "text": " ".join(incident.sentences(names)),
             }
-            for one in reversed(self._incidents)
+            for incident in reversed(self._incidents)
         ]
 
 

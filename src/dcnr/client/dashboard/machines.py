@@ -17,7 +17,7 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
     """Returns a PNode's row for the dashboard. Its texts may still contain ids of other PNodes."""
     offered = info.capabilities
     state, doing, why = _activity(info, runs)
-    found = {
+    row = {
         "name": name_of(info),
         "state": state,
         "doing": doing,
@@ -35,8 +35,8 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
         "trust": "untrusted" if info.untrusted else "certified" if info.operator else "local",
     }
     if credit is not None:
-        found |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
-    return found
+        row |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
+    return row
 
 
 def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, str, str]:
@@ -54,17 +54,17 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
     def name(session: str) -> str:
         return f"'{runs[session].info.name or runs[session].info.shown_model}'" if session in runs else session[:8]
 
-    shared = {one.session: one for one in info.contributions}
+    shared = {part.session: part for part in info.contributions}
     for session, count in Counter(entry.partition("/")[0] for entry in info.vnodes).items():
         if session in shared:
             work.append(f"updates the weights of {name(session)}")
         elif session in runs and runs[session].ongoing:
             work.append(f"trains {count} of the {len(runs[session].info.placement)} VNodes of {name(session)}")
             why.append(runs[session].why.get(info.descriptor.peer, ""))
-    work += [f"computes gradients for {name(one.session)}" for one in shared.values() if one.computes]
+    work += [f"computes gradients for {name(part.session)}" for part in shared.values() if part.computes]
     if info.servings:
         work.append("is " + "; ".join(map(answering, info.servings)))
-    why += [text for one in shared.values() for text in (one.state, one.second_updater)]
+    why += [text for part in shared.values() for text in (part.state, part.second_updater)]
     reasons = "; ".join(filter(None, why))
     if info.colour == "yellow":
         return "silent", "Silent for a moment", "If it stays so, others take its work."

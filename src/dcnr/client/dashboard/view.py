@@ -66,15 +66,15 @@ class DashboardState:
             | {"reason": names.in_text(run.info.reason), "dataset_name": self.datasets.get(run.info.dataset, "")}
             for id, run in self.runs.items()
         }
-        here = [one for one in machines.values() if one["state"] in PRESENT]
+        here = [row for row in machines.values() if row["state"] in PRESENT]
         totals = {
             "machines": len(here),
-            "working": sum(one["state"] == "working" for one in here),
-            "threads": sum(one["threads"] for one in here),
-            "memory_bytes": sum(one["memory_bytes"] for one in here),
-            "flops": sum(one["flops"] for one in machines.values()),
+            "working": sum(row["state"] == "working" for row in here),
+            "threads": sum(row["threads"] for row in here),
+            "memory_bytes": sum(row["memory_bytes"] for row in here),
+            "flops": sum(row["flops"] for row in machines.values()),
             "sessions": status.sessions_running,
-            "tokens_per_s": sum(one.get("per_s", 0) for one in sessions.values() if one["unit"] == "tokens"),
+            "tokens_per_s": sum(row.get("per_s", 0) for row in sessions.values() if row["unit"] == "tokens"),
         }
         return {
             "unix_s": status.unix_s,
@@ -94,18 +94,18 @@ class DashboardState:
         taken = set(self._colours.values())
         free = (number for number in range(len(peers)) if number not in taken)
         self._colours |= {peer: next(free) for peer in peers if peer not in self._colours}
-        found: dict[str, dict[str, Any]] = {}
+        rows: dict[str, dict[str, Any]] = {}
         for peer, info in zip(peers, nodes, strict=True):
-            row = found[peer] = machine(info, self.runs, self.credits.get(peer))
+            row = rows[peer] = machine(info, self.runs, self.credits.get(peer))
             row |= {"colour": self._colours[peer], "why": names.in_text(row["why"])}
             if row["state"] != "gone":  # The event of its loss may come later.
                 computes = any(one.computes for one in info.contributions)
                 (self._contributors.add if computes else self._contributors.discard)(peer)
-        self._contributors &= found.keys()
-        counts = Counter(row["name"] for row in found.values())
-        for peer, row in found.items():
+        self._contributors &= rows.keys()
+        counts = Counter(row["name"] for row in rows.values())
+        for peer, row in rows.items():
             row["name"] += f" ({peer[:6]})" * (counts[row["name"]] > 1)
-        return found
+        return rows
 
     def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
         """Yields a message for each problem that needs a person's attention."""

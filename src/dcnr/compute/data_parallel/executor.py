@@ -73,8 +73,8 @@ class ModelExecutor:
     def execute(self, task: Any) -> Any:
         """Runs a task, and returns the result dataclass of its type."""
         if isinstance(task, t.Measure):
-            found, facts, gflops = environment.measure_kernels(1, task.portable)
-            return t.Measured(numeric_class=found, class_facts=facts, gflops=gflops)
+            name, facts, gflops = environment.measure_kernels(1, task.portable)
+            return t.Measured(numeric_class=name, class_facts=facts, gflops=gflops)
         if isinstance(task, t.Open | t.Close):
             if self._model is not None:
                 self._model.end()
@@ -159,7 +159,7 @@ class _OpenModel:
             return list(pool.map(call, self._partitions.values()))
 
     def _merged(self, call: Callable[[ModelPartition], Mapping[VNodeId, _T]]) -> dict[VNodeId, _T]:
-        return {vnode: value for found in self._each(call) for vnode, value in found.items()}
+        return {vnode: value for part in self._each(call) for vnode, value in part.items()}
 
     # --- microbatches ------------------------------------------------------------------------------------------
 
@@ -177,9 +177,9 @@ class _OpenModel:
 
         def backward(segment: Segment, grads: Sequence[Tensor]) -> Sequence[Tensor]:
             nonlocal finite
-            found, good = self._partitions[segment.host].backward(task.step, run, task.microbatch, segment.index, grads)
+            sent, good = self._partitions[segment.host].backward(task.step, run, task.microbatch, segment.index, grads)
             finite &= good
-            return found
+            return sent
 
         try:
             named = dict(zip(self.whole.columns, columns, strict=True))
@@ -269,7 +269,7 @@ class _OpenModel:
     def _credit(self, task: t.Credit) -> t.Credited:
         accounting, runs, missing = self._expect(task.step), [], []
         for microbatch in task.microbatches:
-            if any(microbatch in found for found in (accounting.summed, *accounting.written)):
+            if any(microbatch in batches for batches in (accounting.summed, *accounting.written)):
                 continue
             if microbatch in accounting.waiting:
                 run, accounting.summed[microbatch] = accounting.waiting.pop(microbatch)
@@ -284,7 +284,7 @@ class _OpenModel:
 
     def _forget(self, task: t.Forget) -> t.Credited:
         accounting = self._expect(task.step)
-        accounting.written = [found for found in accounting.written if found.isdisjoint(task.microbatches)]
+        accounting.written = [batches for batches in accounting.written if batches.isdisjoint(task.microbatches)]
         self._drop(task.step, task.microbatches, summed=not accounting.summed.keys().isdisjoint(task.microbatches))
         return t.Credited(missing=())
 
@@ -320,9 +320,9 @@ class _OpenModel:
             raise ComputeError(f"found a sum in {task.slices} shards, expected {len(gathered)} as in those before")
         if task not in accounting.added:
             expect_new(task.microbatches, gathered[task.slice])
-            *found, finite = self._shard_io.read_sum(label, task.sha256)
+            *arrays, finite = self._shard_io.read_sum(label, task.sha256)
             with self._all_or_broken():
-                self._shard_io.add_sum(label, found)
+                self._shard_io.add_sum(label, arrays)
             accounting.finite &= bool(finite[0])
             gathered[task.slice].update(task.microbatches)
             accounting.gathered = gathered

@@ -102,14 +102,14 @@ class ModelPartition:
 
     def hashes(self, back: int) -> dict[VNodeId, str]:
         """Returns the hash of each VNode's weights and scales as they were ``back`` updates ago."""
-        found = {}
+        hashes = {}
         for vnode, state in self._states.items():
             published, digest = state.published[-1 - back], hashlib.sha256()
             for name, tensor in (*published.weights.items(), *published.scales.items()):
                 digest.update(f"{name} {tensor.nbytes}\n".encode())
                 digest.update(view(tensor))
-            found[vnode] = digest.hexdigest()
-        return found
+            hashes[vnode] = digest.hexdigest()
+        return hashes
 
     def read_weights(self, series: int, first: int, end: int) -> Array:
         """Returns a range of the flat buffer of all weights and scales whose elements have ``series`` bytes."""
@@ -162,14 +162,14 @@ class ModelPartition:
         with self._threads:
             open_step.expect_needed()
             sums = open_step.runs[run] = open_step.runs.get(run) or self._new_sums(step)
-            found = self._whole.programs[segment].backward(
+            outputs = self._whole.programs[segment].backward(
                 open_step.graphs.pop((run, segment)), grads, weights=sums, microbatch=microbatch
             )
             for gradients in sums.values() if segment == self._last else ():
                 while gradients.multiply_one():
                     open_step.expect_needed()
                 gradients.shrink()
-        return found, all(gradients.finite for gradients in sums.values())
+        return outputs, all(gradients.finite for gradients in sums.values())
 
     def _new_sums(self, step: int) -> _Sums:
         return {vnode: self._steps[step].weights[vnode].quantized_gradients(step) for vnode in self._trained}

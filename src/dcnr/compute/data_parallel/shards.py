@@ -149,10 +149,10 @@ def to_bytes(label: ShardLabel, parts: Sequence[Array]) -> bytes:
 
 def digest(label: ShardLabel, parts: Sequence[Array]) -> Sha256:
     """Returns the hash of a shard's label and raw values, which does not depend on their compression."""
-    found = hashlib.sha256(label.line())
+    hasher = hashlib.sha256(label.line())
     for part in parts:
-        found.update(np.ascontiguousarray(part).data)
-    return Sha256(found.hexdigest())
+        hasher.update(np.ascontiguousarray(part).data)
+    return Sha256(hasher.hexdigest())
 
 
 def from_bytes(label: ShardLabel, data: bytes, forms: Sequence[BufferSpec]) -> list[Array]:

@@ -152,8 +152,8 @@ class WholeModel:
         grads: dict[int, Tensor] = {}
         for segment in reversed(self.segments):
             if segment.backward:
-                found = run(segment, [grads.pop(edge) for edge in segment.grads_in])
-                grads.update(zip(segment.grads_out, found, strict=True))
+                outputs = run(segment, [grads.pop(edge) for edge in segment.grads_in])
+                grads.update(zip(segment.grads_out, outputs, strict=True))
 
     def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> StepResult:
         """Clips the gradients of all VNodes, and runs their optimizer step locally."""
@@ -167,11 +167,11 @@ class WholeModel:
         """Computes clipping factors from the squared gradient norms, and lets ``run`` call :meth:`update_of` wherever the VNodes are."""
         norm, each = self.recipe.clip_norm, self.recipe.clips_vnode
         scale = 1.0 if each else grad_scale([squares[vnode] for vnode in self.trained], norm)
-        found = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
+        outcomes = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
         return StepResult(
             grad_scale=scale,
-            metrics=tuple(metric for vnode in self.trained for metric in found[vnode][1]),
-            not_finite=tuple(vnode for vnode in self.trained if not found[vnode][0]),
+            metrics=tuple(metric for vnode in self.trained for metric in outcomes[vnode][1]),
+            not_finite=tuple(vnode for vnode in self.trained if not outcomes[vnode][0]),
         )
 
     def update_of(
@@ -182,7 +182,7 @@ class WholeModel:
         changes: Changes | None = None,
     ) -> dict[VNodeId, Outcome]:
         """Runs the optimizer step of the given VNodes. ``changes`` gets their quantized weight updates."""
-        found: dict[VNodeId, Outcome] = {}
+        outcomes: dict[VNodeId, Outcome] = {}
         for vnode, state in states.items():
             applied = state.update(
                 step=step,
@@ -190,5 +190,5 @@ class WholeModel:
                 grad_scale=clip_factors[vnode],
                 changes=None if changes is None else changes.setdefault(vnode, {}),
             )
-            found[vnode] = applied.finite, applied.metrics
-        return found
+            outcomes[vnode] = applied.finite, applied.metrics
+        return outcomes

@@ -56,11 +56,11 @@ class Buckets:
         sources: list[RemoteFile] = []
         try:
             for several in obstore.list(store, name or None):
-                for one in several:
-                    below = one["path"][len(name) :].lstrip("/")
+                for entry in several:
+                    below = entry["path"][len(name) :].lstrip("/")
                     hidden = any(part.startswith(".") for part in below.split("/"))
-                    if one["size"] and not hidden:
-                        sources.append(self._source(store, bucket, one, below))
+                    if entry["size"] and not hidden:
+                        sources.append(self._source(store, bucket, entry, below))
         except (BaseError, OSError, ValueError) as error:
             raise self._error(uri, error) from error
         if not sources:

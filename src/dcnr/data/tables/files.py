@@ -163,12 +163,12 @@ def _combined(tables: Sequence[Table], contents: Sequence[Contents], options: Ta
     names = [name for name in dict.fromkeys(name for content in contents for name in content.names) if name in read]
     made = sources(options.columns, names, text, options.alone)
     arrays = combined([table.arrays for table in tables], made, options.dtypes)
-    used = {source for found in made.values() for source in found}
+    used = {source for each in made.values() for source in each}
     remarks = [f"{name} of the files is left out" for name in made if name in read and name not in used]
     given = tables[0].labels
-    labels = {name: found for name, found in given.items() if name not in used and name not in made}
+    labels = {name: each for name, each in given.items() if name not in used and name not in made}
     kept: dict[str, str] = {}
-    for name, source in ((name, source) for name, found in made.items() for source in found if source in given):
+    for name, source in ((name, source) for name, each in made.items() for source in each if source in given):
         if len(made[name]) > 1:
             kept[kept_name(source, name)] = source
         elif arrays[0][name].dtype == np.int64:
@@ -181,12 +181,12 @@ def _combined(tables: Sequence[Table], contents: Sequence[Contents], options: Ta
     notes = {name: remark for name, remark in notes.items() if remark}
     return [
         Table(
-            arrays=found | {name: table.arrays[source] for name, source in kept.items()},
+            arrays=each | {name: table.arrays[source] for name, source in kept.items()},
             labels=labels,
             notes=notes,
             left_out=tuple(text),
         )
-        for table, found in zip(tables, arrays, strict=True)
+        for table, each in zip(tables, arrays, strict=True)
     ]
 
 

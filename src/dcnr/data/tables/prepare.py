@@ -56,11 +56,11 @@ def prepare_columns(
         raise InvalidData(f"dataset {name!r}: no columns")
     columns = tuple(Column(name=key, dtype=str(value.dtype), shape=value.shape[1:]) for key, value in train.items())
     if validation is not None:
-        found = tuple(Column(name=key, dtype=str(held[key].dtype), shape=held[key].shape[1:]) for key in held)
-        if sorted(found, key=lambda c: c.name) != sorted(columns, key=lambda c: c.name):
+        actual = tuple(Column(name=key, dtype=str(held[key].dtype), shape=held[key].shape[1:]) for key in held)
+        if sorted(actual, key=lambda c: c.name) != sorted(columns, key=lambda c: c.name):
             raise InvalidData(
-                f"dataset {name!r}: validation has other columns than train: {_shown_columns(found, columns)}; expected "
-                f"{_shown_columns(columns, found)}: if these rows are not for validation, add the other files alone"
+                f"dataset {name!r}: validation has other columns than train: {_shown_columns(actual, columns)}; expected "
+                f"{_shown_columns(columns, actual)}: if these rows are not for validation, add the other files alone"
             )
     count = _common_rows(name, "train", train)
     if count == 0:
@@ -86,7 +86,7 @@ def prepare_columns(
         train=splits[0],
         validation=splits[1],
         ignored=tuple(entry for entry in ignored if entry is not None),
-        classes=tuple(Classes(column=key, labels=tuple(found)) for key, found in sorted((labels or {}).items())),
+        classes=tuple(Classes(column=key, labels=tuple(actual)) for key, actual in sorted((labels or {}).items())),
     )
     understood = {
         "kind": "table",
@@ -133,7 +133,7 @@ def prepare_columns(
             name=name,
             validation=None if validation is None else made_held,
             split=split,
-            labels={kept.get(key, key): found for key, found in (labels or {}).items()},
+            labels={kept.get(key, key): actual for key, actual in (labels or {}).items()},
             notes=notes,
             from_files=from_files,
         )

@@ -178,10 +178,10 @@ def index_notes(names: Iterable[str], options: TableOptions) -> list[str]:
     return [f"the index {listed(indexes)} is left out"] if indexes else []
 
 
-def missing_label(found: str, place: str = "") -> str:
+def missing_label(cell: str, place: str = "") -> str:
     """Returns the message for a missing label, without the column's name. ``place``: text that names the row."""
-    other = f", and if {found!r} is a label, write it in another way" if found else ""
-    return f"found {found!r}{place}, expected a label: {DROP_REMEDY}{other}"
+    other = f", and if {cell!r} is a label, write it in another way" if cell else ""
+    return f"found {cell!r}{place}, expected a label: {DROP_REMEDY}{other}"
 
 
 def labelled(where: str, values: NDArray[Any], missing: str) -> Series:

@@ -88,8 +88,8 @@ def render(template: str, variables: dict[str, Any], most: int) -> dict[str, str
 
 
 def _before_continuation(text: str) -> str:
-    before, found, after = text.rpartition(_CONTINUE.strip())
-    if not found:
+    before, marker, after = text.rpartition(_CONTINUE.strip())
+    if not marker:
         raise TemplateRefusal("continue_final_message: the model's chat template does not write the last message")
     return before if after.startswith(" ") else before.rstrip()
 

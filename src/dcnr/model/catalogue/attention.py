@@ -36,12 +36,12 @@ from dcnr.model.node_type import (
 )
 
 
-def _expect_sequence(settings: Settings, found: TensorSpec) -> None:
-    expect_last(settings, found, integer(settings, "input_dim"), "input_dim")
+def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
+    expect_last(settings, spec, integer(settings, "input_dim"), "input_dim")
     limit = settings["seq_len"]
-    if len(found.shape) != 2 or (limit is not None and found.shape[0] > integer(settings, "seq_len")):
+    if len(spec.shape) != 2 or (limit is not None and spec.shape[0] > integer(settings, "seq_len")):
         bound = "" if limit is None else f" with T <= {limit} (seq_len)"
-        raise Mismatch(f"found input {found}, expected [T, {settings['input_dim']}]{bound}")
+        raise Mismatch(f"found input {spec}, expected [T, {settings['input_dim']}]{bound}")
 
 
 def _scores(settings: Settings, steps: int, width: int) -> int:
@@ -82,11 +82,11 @@ def _window_mask(lib: Library, length: int, window: int, *, causal: bool) -> Ten
 
 
 def _attention_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    _expect_sequence(settings, found)
+    (spec,) = inputs
+    _expect_sequence(settings, spec)
     width = integer(settings, "num_heads") * integer(settings, "head_dim")
     out = integer(settings, "dim") if flag(settings, "output_projection") else width
-    return (TensorSpec(shape=(found.shape[0], out), dtype=found.dtype),)
+    return (TensorSpec(shape=(spec.shape[0], out), dtype=spec.dtype),)
 
 
 def _attention_check(settings: Settings) -> tuple[str, ...]:
@@ -225,9 +225,9 @@ def _default_scale(settings: Settings) -> ConfigValue:
 
 
 def _head_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    _expect_sequence(settings, found)
-    return (TensorSpec(shape=(found.shape[0], integer(settings, "head_dim")), dtype=found.dtype),)
+    (spec,) = inputs
+    _expect_sequence(settings, spec)
+    return (TensorSpec(shape=(spec.shape[0], integer(settings, "head_dim")), dtype=spec.dtype),)
 
 
 def _head_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
@@ -274,10 +274,10 @@ def _head_infer(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] | None
 
 
 def _mask_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    expect_float(settings, found)
-    if len(found.shape) < 2 or found.shape[-1] != found.shape[-2]:
-        raise Mismatch(f"found input {found}, expected [.., T, T]")
+    (spec,) = inputs
+    expect_float(settings, spec)
+    if len(spec.shape) < 2 or spec.shape[-1] != spec.shape[-2]:
+        raise Mismatch(f"found input {spec}, expected [.., T, T]")
     return inputs
 
 

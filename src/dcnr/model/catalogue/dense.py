@@ -56,13 +56,13 @@ def _linear_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | Non
 
 
 def _embedder_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    if found.dtype != "int64":
-        raise Mismatch(f"found input {found}, expected dtype int64")
+    (spec,) = inputs
+    if spec.dtype != "int64":
+        raise Mismatch(f"found input {spec}, expected dtype int64")
     limit = settings["seq_len"]
-    if limit is not None and (len(found.shape) != 1 or found.shape[0] > integer(settings, "seq_len")):
-        raise Mismatch(f"found input {found}, expected [T] with T <= {limit} (seq_len)")
-    return (TensorSpec(shape=(*found.shape, integer(settings, "dim")), dtype=compute_dtype(settings)),)
+    if limit is not None and (len(spec.shape) != 1 or spec.shape[0] > integer(settings, "seq_len")):
+        raise Mismatch(f"found input {spec}, expected [T] with T <= {limit} (seq_len)")
+    return (TensorSpec(shape=(*spec.shape, integer(settings, "dim")), dtype=compute_dtype(settings)),)
 
 
 def _embedder_check(settings: Settings) -> tuple[str, ...]:
@@ -80,10 +80,10 @@ def _embedder_parameters(settings: Settings) -> tuple[ParameterSpec, ...]:
 
 
 def _embedder(lib: Library, inputs: Tensors, weights: Weights, call: Call) -> Tensors:
-    found = lib.functional.embedding(inputs[0], weights["weight"])
+    rows = lib.functional.embedding(inputs[0], weights["weight"])
     if text(call.settings, "position_encoding") == "learned":
-        found = found + weights["position.weight"][: inputs[0].shape[1]]
-    return (found.to(lib.dtype(call.settings)),)
+        rows = rows + weights["position.weight"][: inputs[0].shape[1]]
+    return (rows.to(lib.dtype(call.settings)),)
 
 
 def _embedder_infer(_config: Settings, inputs: Inputs, tied: tuple[int, ...] | None) -> Settings:

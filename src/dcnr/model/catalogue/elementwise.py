@@ -36,11 +36,11 @@ def _softmax_shape(settings: Settings, inputs: Inputs) -> Inputs:
 
 
 def _swiglu_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    expect_float(settings, found)
-    if not found.shape or found.shape[-1] % 2:
-        raise Mismatch(f"found input {found}, expected [.., 2 n]")
-    return (TensorSpec(shape=(*found.shape[:-1], found.shape[-1] // 2), dtype=found.dtype),)
+    (spec,) = inputs
+    expect_float(settings, spec)
+    if not spec.shape or spec.shape[-1] % 2:
+        raise Mismatch(f"found input {spec}, expected [.., 2 n]")
+    return (TensorSpec(shape=(*spec.shape[:-1], spec.shape[-1] // 2), dtype=spec.dtype),)
 
 
 def _swiglu(lib: Library, inputs: Tensors, _weights: Weights, _call: Call) -> Tensors:

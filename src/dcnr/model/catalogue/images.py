@@ -49,26 +49,25 @@ def _extents(settings: Settings) -> tuple[int, ...]:
     return tuple(step * (size - 1) + 1 for size, step in zip(kernel, dilation, strict=True))
 
 
-def _output_sizes(settings: Settings, found: TensorSpec) -> tuple[int, ...]:
+def _output_sizes(settings: Settings, spec: TensorSpec) -> tuple[int, ...]:
     """Returns the output size along each spatial axis of an input [channels, ..]; below 1 if the kernel does not fit."""
     keys = (_sizes(settings, "padding"), _extents(settings), _sizes(settings, "stride"))
     return tuple(
-        (size + 2 * pad - extent) // stride + 1
-        for size, pad, extent, stride in zip(found.shape[1:], *keys, strict=True)
+        (size + 2 * pad - extent) // stride + 1 for size, pad, extent, stride in zip(spec.shape[1:], *keys, strict=True)
     )
 
 
-def _checked_output_sizes(settings: Settings, found: TensorSpec, channels: int | None) -> tuple[int, ...]:
+def _checked_output_sizes(settings: Settings, spec: TensorSpec, channels: int | None) -> tuple[int, ...]:
     """Validate an input with ``channels`` (``None`` = any), and return the spatial output sizes. Raises :class:`Mismatch`."""
-    expect_float(settings, found)
+    expect_float(settings, spec)
     extents, padding = _extents(settings), _sizes(settings, "padding")
     names = f"[{'channels' if channels is None else channels}, {_AXES[len(extents)]}]"
-    if len(found.shape) != 1 + len(extents) or channels not in (None, found.shape[0]):
-        raise Mismatch(f"found input {found}, expected {names}{'' if channels is None else ' (in_channels first)'}")
-    places = _output_sizes(settings, found)
+    if len(spec.shape) != 1 + len(extents) or channels not in (None, spec.shape[0]):
+        raise Mismatch(f"found input {spec}, expected {names}{'' if channels is None else ' (in_channels first)'}")
+    places = _output_sizes(settings, spec)
     if min(places) < 1:
         least = [max(1, extent - 2 * pad) for extent, pad in zip(extents, padding, strict=True)]
-        raise Mismatch(f"found input {found}, expected {names} of at least {least} (kernel_size, padding)")
+        raise Mismatch(f"found input {spec}, expected {names} of at least {least} (kernel_size, padding)")
     return places
 
 

@@ -29,24 +29,24 @@ from dcnr.model.node_type import (
 def _stack_shape(settings: Settings, inputs: Inputs) -> Inputs:
     first = inputs[0]
     axis = axis_of(first, integer(settings, "axis"))
-    for slot, found in enumerate(inputs):
-        others = (*found.shape[:axis], *found.shape[axis + 1 :])
+    for slot, spec in enumerate(inputs):
+        others = (*spec.shape[:axis], *spec.shape[axis + 1 :])
         if (
-            found.dtype != first.dtype
-            or len(found.shape) != len(first.shape)
+            spec.dtype != first.dtype
+            or len(spec.shape) != len(first.shape)
             or others != (*first.shape[:axis], *first.shape[axis + 1 :])
         ):
-            raise Mismatch(f"found input {found} at slot {slot}, expected {first} as at slot 0, but for axis {axis}")
-    size = sum(found.shape[axis] for found in inputs)
+            raise Mismatch(f"found input {spec} at slot {slot}, expected {first} as at slot 0, but for axis {axis}")
+    size = sum(spec.shape[axis] for spec in inputs)
     return (TensorSpec(shape=(*first.shape[:axis], size, *first.shape[axis + 1 :]), dtype=first.dtype),)
 
 
 def _matmul_shape(settings: Settings, inputs: Inputs) -> Inputs:
     first, second = inputs
-    for found in inputs:
-        expect_float(settings, found)
-        if len(found.shape) < 2:
-            raise Mismatch(f"found input {found}, expected [.., n, m]")
+    for spec in inputs:
+        expect_float(settings, spec)
+        if len(spec.shape) < 2:
+            raise Mismatch(f"found input {spec}, expected [.., n, m]")
     *outer, rows, inner = first.shape
     expected = [*outer, inner]
     if list(second.shape[:-1]) != expected:

@@ -36,14 +36,14 @@ from dcnr.model.node_type import (
 
 
 def _cost_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    expect_float(settings, found)
+    (spec,) = inputs
+    expect_float(settings, spec)
     for key in ("vocab_size", "in_dim"):
         if settings[key] is not None:
-            expect_last(settings, found, integer(settings, key), key)
-    if settings["cost_function"] != "mse" and not found.shape:
-        raise Mismatch(f"found input {found}, expected [.., classes]")
-    return (TensorSpec(shape=(), dtype=found.dtype),)
+            expect_last(settings, spec, integer(settings, key), key)
+    if settings["cost_function"] != "mse" and not spec.shape:
+        raise Mismatch(f"found input {spec}, expected [.., classes]")
+    return (TensorSpec(shape=(), dtype=spec.dtype),)
 
 
 def _cost_check(settings: Settings) -> tuple[str, ...]:
@@ -56,15 +56,15 @@ def _cost_check(settings: Settings) -> tuple[str, ...]:
     return tuple(problems)
 
 
-def _cost_target(settings: Settings, found: TensorSpec) -> TensorSpec:
+def _cost_target(settings: Settings, spec: TensorSpec) -> TensorSpec:
     """Returns the target's spec: class indexes for cross entropy; for mse a tensor like the input, in a dtype that numpy has."""
     if settings["cost_function"] == "mse":
-        return TensorSpec(shape=found.shape, dtype=from_numpy(found.dtype))
-    return _classes(settings, found)
+        return TensorSpec(shape=spec.shape, dtype=from_numpy(spec.dtype))
+    return _classes(settings, spec)
 
 
-def _classes(_: Settings, found: TensorSpec) -> TensorSpec:
-    return TensorSpec(shape=found.shape[:-1], dtype="int64")
+def _classes(_: Settings, spec: TensorSpec) -> TensorSpec:
+    return TensorSpec(shape=spec.shape[:-1], dtype="int64")
 
 
 def _head_shape(settings: Settings, inputs: Inputs) -> Inputs:

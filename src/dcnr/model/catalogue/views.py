@@ -30,34 +30,34 @@ def _reshape_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _reshape_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
+    (spec,) = inputs
     sizes = integers(settings, "target_shape")
     known = math.prod(size for size in sizes if size != -1)
-    if found.elements % known or (-1 not in sizes and known != found.elements):
-        raise Mismatch(f"found input {found}, expected {known} elements or, with -1, a multiple (target_shape)")
-    shape = tuple(found.elements // known if size == -1 else size for size in sizes)
-    return (TensorSpec(shape=shape, dtype=found.dtype),)
+    if spec.elements % known or (-1 not in sizes and known != spec.elements):
+        raise Mismatch(f"found input {spec}, expected {known} elements or, with -1, a multiple (target_shape)")
+    shape = tuple(spec.elements // known if size == -1 else size for size in sizes)
+    return (TensorSpec(shape=shape, dtype=spec.dtype),)
 
 
 def _transpose_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
+    (spec,) = inputs
     axes = integers(settings, "axes")
-    ordered = [axis_of(found, axis) for axis in axes]
-    if sorted(ordered) != list(range(len(found.shape))):
-        raise Mismatch(f"found input {found}, expected one whose axes are each named once by axes {list(axes)}")
-    return (TensorSpec(shape=tuple(found.shape[axis] for axis in ordered), dtype=found.dtype),)
+    ordered = [axis_of(spec, axis) for axis in axes]
+    if sorted(ordered) != list(range(len(spec.shape))):
+        raise Mismatch(f"found input {spec}, expected one whose axes are each named once by axes {list(axes)}")
+    return (TensorSpec(shape=tuple(spec.shape[axis] for axis in ordered), dtype=spec.dtype),)
 
 
 def _slice_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    (found,) = inputs
-    axis = axis_of(found, integer(settings, "axis"))
-    size = found.shape[axis]
+    (spec,) = inputs
+    axis = axis_of(spec, integer(settings, "axis"))
+    size = spec.shape[axis]
     start = integer(settings, "start")
     stop = size if settings["stop"] is None else integer(settings, "stop")
     first, last = (end + size if end < 0 else end for end in (start, stop))
     if not 0 <= first < last <= size:
-        raise Mismatch(f"found input {found}, expected axis {axis} to hold {start}..{stop} (start, stop)")
-    return (TensorSpec(shape=(*found.shape[:axis], last - first, *found.shape[axis + 1 :]), dtype=found.dtype),)
+        raise Mismatch(f"found input {spec}, expected axis {axis} to hold {start}..{stop} (start, stop)")
+    return (TensorSpec(shape=(*spec.shape[:axis], last - first, *spec.shape[axis + 1 :]), dtype=spec.dtype),)
 
 
 def _transpose(_lib: Library, inputs: Tensors, _weights: Weights, call: Call) -> Tensors:

@@ -29,10 +29,10 @@ def register_from(points: Iterable[EntryPoint]) -> None:
         package = "a package" if point.dist is None else f"{point.dist.name} {point.dist.version}"
         where = f"entry point {point.name!r} of {package} in group {GROUP}"
         try:
-            found = point.load()
+            loaded = point.load()
         except (ImportError, AttributeError) as error:
             raise UsageError(f"{where}: {error}; repair or remove the package") from error
-        kinds = found if isinstance(found, list | tuple) else (found,)
+        kinds = loaded if isinstance(loaded, list | tuple) else (loaded,)
         for kind in kinds:
             if not isinstance(kind, NodeType):
                 raise UsageError(f"{where}: found {kind!r}, expected a dcnr.model.node_type.NodeType")

@@ -468,8 +468,8 @@ def _sorted(problems: list[str], file: str) -> list[str]:
     def place(problem: str) -> tuple[int, int]:
         if problem.endswith(MORE):
             return (LIMITS.definition_bytes, 0)
-        found = _AT.match(problem.removeprefix(prefix))
-        return (int(found[1]), int(found[2] or 0)) if found else (0, 0)
+        match = _AT.match(problem.removeprefix(prefix))
+        return (int(match[1]), int(match[2] or 0)) if match else (0, 0)
 
     named = (p if p.startswith(f"{prefix}line ") else f"{file}: {p}" for p in problems)
     return sorted(named if file else problems, key=place)

@@ -33,7 +33,7 @@ class Audited(Protocol):
     @property
     def running(self) -> bool: ...
 
-    def wrong(self, found: Wrong) -> None:
+    def wrong(self, fault: Wrong) -> None:
         """Rolls the session back to a state that the wrong result has not influenced."""
 
     def keeps(self, step: int) -> bool:

@@ -35,12 +35,12 @@ class Corrections:
         return self._session.record
 
     def keeps(self, step: int) -> bool:
-        pending = any(found.base.step == step for found in self._pending)
+        pending = any(fault.base.step == step for fault in self._pending)
         return pending or any(strategy.keeps(step) for strategy in self._session.strategies)
 
     def rollback_targets(self) -> list[RestorePoint]:
         newest = self._session.peer_snapshots.newest
-        return [*(found.base for found in self._pending), *(() if newest is None else (newest,))]
+        return [*(fault.base for fault in self._pending), *(() if newest is None else (newest,))]
 
     def settled(self) -> None:
         self._session.checkpoints.drop_unused()
@@ -53,52 +53,52 @@ class Corrections:
         if self._session.running:
             self._reports.finish_steps()
 
-    def wrong(self, found: Wrong) -> None:
+    def wrong(self, fault: Wrong) -> None:
         """Roll back to the newest checkpoint before the PNode's first unaudited step or, if that is deleted, to the interval's start."""
         self.use_again_later()
-        self._session.effects.flows.start(self._undo(found))
+        self._session.effects.flows.start(self._undo(fault))
 
     def use_again_later(self) -> None:
         self._placing.readmit_later()
 
-    async def _undo(self, found: Wrong) -> None:
+    async def _undo(self, fault: Wrong) -> None:
         """Withdraw the wrong steps, and keep the rollback's base from being deleted while the log is written."""
-        self._pending.append(found)
+        self._pending.append(fault)
         try:
-            await self._withdraw(found)
+            await self._withdraw(fault)
         finally:
-            self._pending.remove(found)
+            self._pending.remove(fault)
 
-    async def _withdraw(self, found: Wrong) -> None:
+    async def _withdraw(self, fault: Wrong) -> None:
         session = self._session
-        while self._counts(found) and session.checkpoints.committing:
+        while self._counts(fault) and session.checkpoints.committing:
             await session.effects.pause(session.effects.limits.store_retry_s)
-        if not self._counts(found):
+        if not self._counts(fault):
             return
-        clean = [step for step in self.kept(found.step) if step < found.unproven]
-        base = RestorePoint(step=clean[-1], states={}) if clean else found.base
+        clean = [step for step in self.kept(fault.step) if step < fault.unproven]
+        base = RestorePoint(step=clean[-1], states={}) if clean else fault.base
         session.emit(
             events.Corrected(
-                peer=found.peer,
-                step=found.step,
+                peer=fault.peer,
+                step=fault.step,
                 first=base.step + 1,
-                reason=found.reason,
-                evidence=found.evidence,
-                unproven=found.unproven if 0 < found.unproven <= base.step else 0,
+                reason=fault.reason,
+                evidence=fault.evidence,
+                unproven=fault.unproven if 0 < fault.unproven <= base.step else 0,
             )
         )
         session.become(Phase.RECOVERING)
         session.interrupt()
-        await session.commits.withdraw(base.step, found.reason)
+        await session.commits.withdraw(base.step, fault.reason)
         if session.phase in ONGOING:
             session.peer_snapshots.return_to(base)
             self._placing.roll_back()
 
-    def _counts(self, found: Wrong) -> bool:
+    def _counts(self, fault: Wrong) -> bool:
         """Whether a wrong result is still part of the session, because no rollback has withdrawn its step."""
         session = self._session
-        later = found.instance != session.state.instance
-        return session.phase in ONGOING and not (later and session.state.base.step < (found.counted or found.step))
+        later = fault.instance != session.state.instance
+        return session.phase in ONGOING and not (later and session.state.base.step < (fault.counted or fault.step))
 
     def kept(self, step: int) -> list[int]:
         """Steps of the states to which the session can return. The initial state is one of them as long as the oldest commit is not

@@ -124,9 +124,9 @@ class AuditDraws:
         if keys is None:
             return
         names = [key.removeprefix(_INTERVALS).partition("/") for key in keys]
-        found = {Sha256(id) for id, _, name in names if name == _RECEIPTS}
-        self._drawn &= found
-        for id in sorted(found - self._drawn - self._own.keys()):
+        stored = {Sha256(id) for id, _, name in names if name == _RECEIPTS}
+        self._drawn &= stored
+        for id in sorted(stored - self._drawn - self._own.keys()):
             self._drawn.add(id)
             self._effects.flows.start(self._publish(id))
 
@@ -141,13 +141,13 @@ class AuditDraws:
     async def _drawn_by_others(self, interval: Sha256) -> list[Draw]:
         """The draws of other orchestrators for an interval of this one."""
         prefix = f"{_INTERVALS}{interval}/"
-        found: list[Draw] = []
+        draws: list[Draw] = []
         for key in await self._effects.listed_once(prefix) or ():
             if key != f"{prefix}{_RECEIPTS}":
                 data = await self._effects.read(key)
                 if (draw := self._verified(data or b"", interval)) is not None:
-                    found.append(draw)
-        return found
+                    draws.append(draw)
+        return draws
 
     def _verified(self, data: bytes, interval: Sha256) -> Draw | None:
         """The draw of an orchestrator of the charter for this interval; ``None`` = it is something else, or damaged."""

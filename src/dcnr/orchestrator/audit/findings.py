@@ -172,10 +172,10 @@ class AuditFindings:
         base, first = RestorePoint(step=interval.base.step, states={}), interval.first
         return Wrong(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)
 
-    def contradiction(self, interval: Interval, step: int, found: Iterable[tuple[PeerId, PeerId, int]]) -> Wrong:
+    def contradiction(self, interval: Interval, step: int, edges: Iterable[tuple[PeerId, PeerId, int]]) -> Wrong:
         """The finding for senders and receivers whose receipts differ about a tensor (:func:`dcnr.trust.intervals.contradictions`)."""
         reasons = []
-        for sender, receiver, edge in found:
+        for sender, receiver, edge in edges:
             data = {"sender": sender, "receiver": receiver, "edge": edge, "step": step}
             self._effects.emit("receipts_differ", self._context.id, data)
             reasons.append(

@@ -209,9 +209,9 @@ class Admissions:
         # A complete id is enough for one that is not connected: it may come back.
         peers = [message.peer] if is_peer_id(message.peer) else sorted(known)
         if len(peers) != 1:
-            found = ", ".join(p[:12] for p in peers) or "none"
+            matches = ", ".join(p[:12] for p in peers) or "none"
             raise UnknownName(
-                f"expected the id of a PNode, or the beginning of one that `dcnr nodes` shows, found {message.peer!r}: {found}"
+                f"expected the id of a PNode, or the beginning of one that `dcnr nodes` shows, found {message.peer!r}: {matches}"
             )
         peer = PeerId(peers[0])
         if message.undo:
@@ -264,7 +264,7 @@ class Admissions:
                 f"expected the id of an invite, or its beginning, which `dcnr invite list` shows, found {beginning!r}"
             )
         terms = map(_parse_invite, await self._read_all([invite_key(id) for id in ids]))
-        found = [
+        infos = [
             m.InviteInfo(
                 invite=id, until_unix_s=until, uses=uses, joined=joined[id], revoked=id in self._community.closed
             )
@@ -272,22 +272,22 @@ class Admissions:
             if join_key
         ]
         if beginning:
-            if not found:
+            if not infos:
                 raise UnknownName(f"invite {beginning!r} is damaged in the store: make a new one")
-            places = [_slot_key(ids[0], number) for number in range(1, found[0].joined + 1)]
+            places = [_slot_key(ids[0], number) for number in range(1, infos[0].joined + 1)]
             machines = [PeerId((data or b"").decode(errors="replace")) for data in await self._read_all(places)]
-            found = [replace(found[0], machines=tuple(machines))]
-        return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(found))
+            infos = [replace(infos[0], machines=tuple(machines))]
+        return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(infos))
 
     async def _read_all(self, keys: Sequence[str]) -> list[bytes | None]:
         """Reads store objects concurrently."""
-        found: dict[str, bytes | None] = {}
+        values: dict[str, bytes | None] = {}
 
         async def read(key: str) -> None:
-            found[key] = await self._effects.read(key)
+            values[key] = await self._effects.read(key)
 
         await self._effects.flows.together(map(read, keys))
-        return [found[key] for key in keys]
+        return [values[key] for key in keys]
 
     # --- joining --------------------------------------------------------------------------------------------
 
@@ -336,18 +336,18 @@ class Admissions:
             if len(taken) >= uses:
                 raise NotAdmitted(f"this invite is used up (number of machines: {uses}): ask for a new one")
             place = len(taken) + 1
-            found = await self._effects.write(_slot_key(invite, place), message.peer.encode())
+            existing = await self._effects.write(_slot_key(invite, place), message.peer.encode())
             if len(taken) == place - 1:  # Another request may have been faster.
-                taken.append(message.peer if found is None else found.decode(errors="replace"))
+                taken.append(message.peer if existing is None else existing.decode(errors="replace"))
         return invite
 
     async def _bind(self, message: m.Join, invite: str) -> None:
         """Binds a peer id to its public key. An id of the first release could have any key: the first that joins with it keeps it."""
         number, key = 1, message.key.hex()
         while True:
-            found = await self._effects.write(member_key(message.peer, number), f"{key} {invite}".encode())
-            known, earlier = _parse_member(found)
-            if found is not None and known != key:
+            existing = await self._effects.write(member_key(message.peer, number), f"{key} {invite}".encode())
+            known, earlier = _parse_member(existing)
+            if existing is not None and known != key:
                 raise NotAdmitted(
                     f"peer {message.peer} has joined with another key: use the home folder that has it, or a new one"
                 )

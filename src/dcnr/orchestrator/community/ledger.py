@@ -132,19 +132,19 @@ class StoredLedger(Ledger):
 
     def unaudited(self, session: SessionId) -> tuple[m.Unaudited, ...]:
         """Why steps of a session could not be audited."""
-        found = self.obstacles.get(session, {})
-        return tuple(m.Unaudited(obstacle=obstacle, steps=steps) for obstacle, steps in sorted(found.items()))
+        counts = self.obstacles.get(session, {})
+        return tuple(m.Unaudited(obstacle=obstacle, steps=steps) for obstacle, steps in sorted(counts.items()))
 
     def faults(self, session: SessionId) -> tuple[m.Fault, ...]:
         """PNodes that were quarantined for their work in a session, the first one first."""
         here = (work.peer for work in self._waiting if work.session == session)
-        found = [
+        faults = [
             (failure.unix_s, peer, str(failure))
             for peer in {*self.sessions.get(session, {}), *here}
             for failure in self.record(peer).failures
             if failure.session == session
         ]
-        return tuple(m.Fault(peer=peer, reason=reason) for _, peer, reason in sorted(found))
+        return tuple(m.Fault(peer=peer, reason=reason) for _, peer, reason in sorted(faults))
 
     # --- the store ------------------------------------------------------------------------------------------
 

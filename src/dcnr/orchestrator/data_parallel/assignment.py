@@ -124,10 +124,10 @@ class MicrobatchAssignment:
             *(microbatches(each.microbatches, self.count) or () for each in reported)
         )
         for each in reported if take else ():
-            found = microbatches(each.microbatches, self.count)
-            if found and set(found) <= set(self.waiting) and self._usable(each):
-                self.waiting = [number for number in self.waiting if number not in found]
-                workload.sums[each.number] = PartialSum(given=dict.fromkeys(found))
+            numbers = microbatches(each.microbatches, self.count)
+            if numbers and set(numbers) <= set(self.waiting) and self._usable(each):
+                self.waiting = [number for number in self.waiting if number not in numbers]
+                workload.sums[each.number] = PartialSum(given=dict.fromkeys(numbers))
         self._take(peer, reported)
 
     def lost(self, peer: PeerId) -> None:
@@ -262,10 +262,10 @@ class MicrobatchAssignment:
             if each.slices and each.number < workload.sum and partial.added == partial.given.keys():
                 partial.written = True
                 self._counted += 0 if partial.audit else len(partial.added)
-                found = ranges(sorted(partial.added))
+                summed = ranges(sorted(partial.added))
                 self.written.append(
                     WrittenSum(
-                        peer=peer, microbatches=found, shards=each.slices, receipt=each.receipt, audit=partial.audit
+                        peer=peer, microbatches=summed, shards=each.slices, receipt=each.receipt, audit=partial.audit
                     )
                 )
         return True

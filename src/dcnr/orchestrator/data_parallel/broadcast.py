@@ -86,9 +86,9 @@ class WeightBroadcast:
     def want(self, peer: PeerId, path: Sequence[m.Weights]) -> None:
         """Set the weight objects that a contributor must download, and cancel its other downloads."""
         receiver = self._receivers.setdefault(peer, _Recipient())
-        wanted = [self._objects[each] for weights in path for each in weights.slices]
-        self._give_up(peer, receiver, set(receiver.wanted).difference(wanted))
-        receiver.wanted = wanted
+        needed = [self._objects[each] for weights in path for each in weights.slices]
+        self._give_up(peer, receiver, set(receiver.wanted).difference(needed))
+        receiver.wanted = needed
         self._queue(peer, receiver)
 
     def lost(self, peer: PeerId) -> None:
@@ -140,15 +140,15 @@ class WeightBroadcast:
     def advance(self) -> None:
         """Order the downloads that free sources can serve."""
         free, self._free = self._free, {}
-        wanted = [shard for shard in self._objects.values() if shard.waiting] if free else []
-        if not wanted:
+        awaited = [shard for shard in self._objects.values() if shard.waiting] if free else []
+        if not awaited:
             return
         updaters, storing = self._topology.updaters(), self._topology.storing()
         # The uplinks of the updaters are needed for shards that nobody else has.
         for source in sorted(free, key=lambda peer: peer in updaters):
             if source in updaters or self._topology.reachable(source):
                 others = [peer for peer in updaters if peer != source] if source == storing else []
-                held = (shard for shard in wanted if source in shard.holders)
+                held = (shard for shard in awaited if source in shard.holders)
                 self._use(source, [shard for shard in held if shard.holders.keys().isdisjoint(others)])
 
     def _use(self, source: PeerId, objects: Sequence[_WeightShard]) -> None:

@@ -167,18 +167,18 @@ def _repeat(
             speed = speeds[peer]
             late.append((speed.left_s(len(unfinished), now, usual_s), _sending_s(assignment, peer, speed), unfinished))
     # Whoever should have finished long ago comes first, then who needs longest.
-    late.sort(key=lambda found: (found[0] >= 0, -abs(found[0])))
+    late.sort(key=lambda entry: (entry[0] >= 0, -abs(entry[0])))
     # Those come first that are known to compute, and whose sums are open, so that they need not send another one.
     free = (
         (not assignment.workloads[peer].computed, _sending_s(assignment, peer, speeds[peer]), peer) for peer in idle
     )
     for _, own_sending_s, peer in sorted(free) if late else ():
         own_s = speeds[peer].seconds or usual_s
-        wanted = (
+        overdue = (
             unfinished
             for left_s, sending_s, unfinished in late
             if unfinished and abs(left_s) > own_s + max(own_sending_s - sending_s, 0.0)
         )
-        for unfinished in islice(wanted, speeds[peer].threads):
+        for unfinished in islice(overdue, speeds[peer].threads):
             assignment.repeat(peer, unfinished.pop())
             speeds[peer].progress_at = now

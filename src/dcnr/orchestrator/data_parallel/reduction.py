@@ -268,9 +268,9 @@ class TreeReduction:
                 self._order_missing(node)
 
     def _able(self) -> list[PeerId]:
-        found = self._step.reducers()
-        able = [peer for peer in found if peer not in self._shunned]
-        if found and not able and not self._forgiving:
+        reducers = self._step.reducers()
+        able = [peer for peer in reducers if peer not in self._shunned]
+        if reducers and not able and not self._forgiving:
             self._forgiving = True
             self._step.later(self._forgive)
         # The uplinks of the updaters are needed for the totals.
@@ -281,11 +281,11 @@ class TreeReduction:
         self._shunned, self._forgiving = set(), False
 
     def _order_missing(self, node: _TreeNode) -> None:
-        wanted = self._step.updaters() if node.reducer is None else [node.reducer]
+        targets = self._step.updaters() if node.reducer is None else [node.reducer]
         for shard in node.inputs():
-            if not shard.at.issuperset(wanted) or shard.sending:
-                self._bring(node, shard, wanted)
-        if node.reducer and node.adding is None and self._complete and self._has_all(node, wanted):
+            if not shard.at.issuperset(targets) or shard.sending:
+                self._bring(node, shard, targets)
+        if node.reducer and node.adding is None and self._complete and self._has_all(node, targets):
             ended = partial(self._added, node)
             node.adding = self._orders.add(node.reducer, self._number, len(self._roots), _summands(node), ended)
 
@@ -294,11 +294,11 @@ class TreeReduction:
         added = all(child.total is not None for child in node.children if child.sums)
         return added and all(shard.at.issuperset(peers) for shard in node.inputs())
 
-    def _bring(self, node: _TreeNode, shard: _Shard, wanted: Sequence[PeerId]) -> None:
-        for peer in [peer for peer in shard.sending if peer not in wanted]:  # An updater that is lost.
+    def _bring(self, node: _TreeNode, shard: _Shard, targets: Sequence[PeerId]) -> None:
+        for peer in [peer for peer in shard.sending if peer not in targets]:  # An updater that is lost.
             if (order := shard.sending.pop(peer)) is not None:
                 self._orders.cancel(order)
-        for peer in wanted:
+        for peer in targets:
             if peer in shard.at or peer in shard.sending:
                 continue
             if shard.maker is None:

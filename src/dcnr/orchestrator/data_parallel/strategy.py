@@ -280,8 +280,8 @@ class DataParallel(Strategy):
         if peer in updaters:
             other = self._failover.other(peer)
             text = f"it updates the weights {f'as PNode {other[:8]} does' if other else 'alone'}; {text}"
-        wanted = self._recruiting.describe() if updaters == [peer] else ""
-        return m.ContributorState(session=session.id, state=text, computes=self.computes(peer), second_updater=wanted)
+        search = self._recruiting.describe() if updaters == [peer] else ""
+        return m.ContributorState(session=session.id, state=text, computes=self.computes(peer), second_updater=search)
 
     # --- updaters -------------------------------------------------------------------------------------------
 

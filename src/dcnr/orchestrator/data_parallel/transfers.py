@@ -128,7 +128,7 @@ class TransferOrders:
         now = self._now()
         if lost is None:
             self._deleted = {
-                peer: told for peer, told in self._deleted.items() if max(told.values(), default=now) > now
+                peer: deleted for peer, deleted in self._deleted.items() if max(deleted.values(), default=now) > now
             }
         for peer in list(self._open) if lost is None else self._open.keys() & {lost}:
             for number in [number for number, until in self._open[peer].until.items() if lost or until <= now]:

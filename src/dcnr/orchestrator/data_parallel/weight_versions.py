@@ -79,11 +79,11 @@ class WeightVersions:
     def path(self, version: str) -> tuple[m.Weights, ...] | None:
         """The weight objects that lead from a version to the newest one. ``None`` = that needs new full weights."""
         if version not in self._paths:
-            found = self._changes(version)
+            path = self._changes(version)
             for weights in self.objects:
-                if found is None and weights.complete and (rest := self._changes(weights.version)) is not None:
-                    found = (weights, *rest)
-            self._paths[version] = found
+                if path is None and weights.complete and (rest := self._changes(weights.version)) is not None:
+                    path = (weights, *rest)
+            self._paths[version] = path
         return self._paths[version]
 
     def is_near(self, version: str) -> bool:
@@ -93,11 +93,11 @@ class WeightVersions:
 
     def _changes(self, version: str) -> tuple[m.Weights, ...] | None:
         """The deltas from a version to the newest one; ``None`` = some are no longer kept."""
-        found: list[m.Weights] = []
+        changes: list[m.Weights] = []
         while version != self.name:
             change = next((w for w in self.objects if not w.complete and w.before == version), None)
-            if change is None or change in found:
+            if change is None or change in changes:
                 return None
-            found.append(change)
+            changes.append(change)
             version = change.version
-        return tuple(found)
+        return tuple(changes)

@@ -110,14 +110,14 @@ class Sessions:
         try:
             if data is None:
                 raise ValueError("it is missing")
-            found = analyse(from_canonical_json(data))
-            if found.id != network:
+            loaded = analyse(from_canonical_json(data))
+            if loaded.id != network:
                 raise ValueError("its hash is wrong")
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             self._effects.emit("network_unreadable", None, {"network": network, "reason": str(error)})
             return None
-        self.networks[network] = found
-        return found
+        self.networks[network] = loaded
+        return loaded
 
     def find_network(self, name: str) -> Network:
         """Finds a model by id, unique prefix of an id, or name (then the newest). Raises :class:`UnknownName`."""
@@ -233,8 +233,8 @@ class Sessions:
             self._effects.send(peer, self.deleted[session])
             return
         # The PNode says so with every heartbeat.
-        _, found = self._unreadable.get(session, ("", None))
-        if found is None or self._effects.now >= found + self._effects.limits.unreadable_retry_s:
+        _, failed_at = self._unreadable.get(session, ("", None))
+        if failed_at is None or self._effects.now >= failed_at + self._effects.limits.unreadable_retry_s:
             self._effects.flows.start(self._find_hosted(peer, session))
 
     async def _find_hosted(self, peer: PeerId, session: SessionId) -> None:
@@ -348,26 +348,26 @@ class Sessions:
     async def fresh(self, owner: Owner) -> Owner:
         """Update a session from the log, unless this orchestrator owns it. Another object may have taken the place of ``owner``."""
         while not owner.active:
-            found = await read_entries(self._effects, owner.id, owner.state.last + 1)
+            entries = await read_entries(self._effects, owner.id, owner.state.last + 1)
             if owner.id in self._being_read:
                 return await self.newest(owner)
             current = self.owners.get(owner.id, owner)
-            if current is not owner or owner.active or not found:
+            if current is not owner or owner.active or not entries:
                 if current.phase not in ENDED or current.done_step() >= current.state.newest().step:
                     return current
                 await current.history.load()  # Another request has read the log, and is still reading the losses.
                 return await self.newest(owner)
             if not owner.log.appending:
-                return await self._apply(owner, found)
+                return await self._apply(owner, entries)
             # What was read may include this entry, which the log applies when it is confirmed.
             await owner.log.outcome()
         return owner
 
-    async def _apply(self, owner: Owner, found: list[bytes]) -> Owner:
+    async def _apply(self, owner: Owner, entries: list[bytes]) -> Owner:
         """Apply new entries of the log."""
         state = owner.state
         try:
-            for entry in map(Entry.from_bytes, found):
+            for entry in map(Entry.from_bytes, entries):
                 if entry.index > state.last:  # Another request has read the log meanwhile.
                     state = apply_entry(state, entry)
         except ProtocolError as error:

@@ -97,9 +97,9 @@ class OpenMicrobatches:
 
 def _needed_columns(network: Network) -> dict[VNodeId, tuple[str, ...]]:
     """Columns of the dataset that the inputs and costs of each VNode read."""
-    found: dict[VNodeId, tuple[str, ...]] = {}
+    columns: dict[VNodeId, tuple[str, ...]] = {}
     for entry in network.definition.inputs:
-        found[entry.node_id] = (*found.get(entry.node_id, ()), entry.column)
+        columns[entry.node_id] = (*columns.get(entry.node_id, ()), entry.column)
     for cost in network.definition.costs:
-        found[cost.node_id] = (*found.get(cost.node_id, ()), cost.target)
-    return found
+        columns[cost.node_id] = (*columns.get(cost.node_id, ()), cost.target)
+    return columns

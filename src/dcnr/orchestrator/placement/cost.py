@@ -47,13 +47,13 @@ def need_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> int:
 def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
     """The model's placement units, sized for each of ``windows`` (numbers of open microbatches)."""
     network = problem.network
-    found: dict[int, list[Unit]] = {window: [] for window in windows}
+    by_window: dict[int, list[Unit]] = {window: [] for window in windows}
     for groups in network.placement_units():
         vnodes = tuple(v for g in groups for v in network.groups[g].vnodes if problem.only is None or v in problem.only)
         if vnodes:
             need = memory_of(problem, vnodes, 1)
             work = unit_cost(network, groups) * problem.rows * (BACKWARD_WORK if problem.training else 1.0)
-            for window, units in found.items():
+            for window, units in by_window.items():
                 size = need.total + (window - 1) * need.activations
                 units.append(
                     Unit(
@@ -64,9 +64,9 @@ def units_of(problem: Problem, windows: Sequence[int]) -> dict[int, list[Unit]]:
                         transient_bytes=need.transient,
                     )
                 )
-    for window, units in found.items():
+    for window, units in by_window.items():
         _link_units(problem, units, window)
-    return found
+    return by_window
 
 
 def _link_units(problem: Problem, units: list[Unit], window: int) -> None:
@@ -102,8 +102,8 @@ class _LinkTimes(dict[int, int]):
 
     def __missing__(self, host: int) -> int:
         speed = self._candidates[host].link_bytes_per_s
-        found = self[host] = round(1e12 * (self._link.frames * FRAME_S + self._link.bytes / speed))
-        return found
+        cost = self[host] = round(1e12 * (self._link.frames * FRAME_S + self._link.bytes / speed))
+        return cost
 
 
 def slowest_of(spent: Sequence[int], cuts: int, hosts: int) -> int:
@@ -238,14 +238,14 @@ class Stages:
 
     def predicted(self) -> dict[PeerId, StageTime]:
         """Predicted times of the PNodes that host something."""
-        found = {}
+        times = {}
         for host in self.hosts:
             if self.members[host]:
                 compute = sum(self.compute(unit, host) for unit in self.members[host])
-                found[self.candidates[host].peer] = StageTime(
+                times[self.candidates[host].peer] = StageTime(
                     compute_s=compute / 1e12, links_s=(self.spent[host] - compute) / 1e12
                 )
-        return found
+        return times
 
     def around(self, unit: int) -> set[int]:
         """The PNodes of the unit and of the units with which it exchanges tensors."""

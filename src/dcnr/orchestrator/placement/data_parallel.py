@@ -94,15 +94,15 @@ class StepEstimator:
     def __init__(self, problem: Problem, updaters: Sequence[PeerId]) -> None:
         self._costs = costs_of(problem)
         self._shards = shards.shard_count(self._costs.values, LIMITS.shard_values)
-        here = {one.peer: one for one in problem.candidates}
+        here = {pnode.peer: pnode for pnode in problem.candidates}
         need = contributor_bytes(problem.network, rows=problem.rows, threads=1, delay=problem.delay)
         others = (
-            one
-            for one in sorted(problem.candidates, key=lambda one: (-one.gflops, one.peer))
-            if one.peer not in updaters
-            and one.trusted
-            and one.contributing_class == here[updaters[0]].contributing_class
-            and one.holds(problem.network, problem.contributing_bytes, need)
+            pnode
+            for pnode in sorted(problem.candidates, key=lambda pnode: (-pnode.gflops, pnode.peer))
+            if pnode.peer not in updaters
+            and pnode.trusted
+            and pnode.contributing_class == here[updaters[0]].contributing_class
+            and pnode.holds(problem.network, problem.contributing_bytes, need)
         )
         self._updaters = len(updaters)
         self._pnodes: tuple[Candidate, ...] = (*(here[peer] for peer in updaters), *others)
@@ -112,7 +112,7 @@ class StepEstimator:
         counts, most = [1], min(len(self._pnodes), microbatches)
         while counts[-1] < most:
             counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
-        return min((self.step_with(count, microbatches) for count in counts), key=lambda found: found.step_s)
+        return min((self.step_with(count, microbatches) for count in counts), key=lambda each: each.step_s)
 
     def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
@@ -197,10 +197,10 @@ class StepEstimator:
 def step_estimator(problem: Problem, gradient_bits: int) -> StepEstimator | None:
     """The performance model for a problem with ``gradient_bits``; ``None`` if no PNode can update the whole model."""
     problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
-    found = updated(problem, usable(problem)[0])
-    if isinstance(found, str):
+    placement = updated(problem, usable(problem)[0])
+    if isinstance(placement, str):
         return None
-    return StepEstimator(problem, (*dict.fromkeys(found.spots.values()), *found.standbys.values()))
+    return StepEstimator(problem, (*dict.fromkeys(placement.spots.values()), *placement.standbys.values()))
 
 
 def _download_speed(one: Candidate) -> float:

@@ -21,16 +21,16 @@ def usable(problem: Problem) -> tuple[list[Candidate], str]:
     old: list[frozenset[str]] = []
     ordinary = 0
     """Number of PNodes that lack only the portable kernels."""
-    for found in problem.candidates:
-        if found.node_types and (types := problem.node_types - found.node_types):
+    for pnode in problem.candidates:
+        if pnode.node_types and (types := problem.node_types - pnode.node_types):
             without.append(types)
-        elif found.features is not None and (features := frozenset(problem.features) - found.features):
+        elif pnode.features is not None and (features := frozenset(problem.features) - pnode.features):
             if features == {PORTABLE}:
                 ordinary += 1
             else:
                 old.append(features)
         else:
-            here.append(found)
+            here.append(pnode)
     reasons = []
     if without:
         lack = "PNodes lack" if len(without) > 1 else "PNode lacks"

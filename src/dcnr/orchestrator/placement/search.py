@@ -64,12 +64,12 @@ def solve(problem: Problem) -> Placement | str:
     shared = updated(problem, here)
     if isinstance(shared, Placement):
         return shared
-    found = _pipeline(problem, here, unfit)
+    result = _pipeline(problem, here, unfit)
     if not shared:
-        return found
-    if isinstance(found, str):
-        return f"{found}; {shared}" if shared == _UNTRUSTED else found
-    return replace(found, why={vnode: f"{why}; {shared}" for vnode, why in found.why.items()})
+        return result
+    if isinstance(result, str):
+        return f"{result}; {shared}" if shared == _UNTRUSTED else result
+    return replace(result, why={vnode: f"{why}; {shared}" for vnode, why in result.why.items()})
 
 
 def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement | str:
@@ -89,12 +89,12 @@ def _pipeline(problem: Problem, here: list[Candidate], unfit: str) -> Placement 
             stages = Stages(units[window], candidates)
             assignment = _assignment(problem, stages)
             if assignment is not None:
-                found = _finish(problem, stages, *_near_data(problem, stages, assignment))
+                placed = _finish(problem, stages, *_near_data(problem, stages, assignment))
                 instead, trusted = _on_trusted(problem, stages, assignment)
                 if not trusted:
-                    return found
+                    return placed
                 other = _finish(problem, stages, *_near_data(problem, stages, instead), trusted)
-                return found if other.window < found.window else other
+                return placed if other.window < placed.window else other
     missing = missing_memory(problem, units[1], here) + memory_saving_hint(problem)
     return f"{missing}; {unfit}" if unfit else missing
 
@@ -171,10 +171,10 @@ def _assignment(problem: Problem, stages: Stages, in_pairs: bool = True) -> list
     stages.load([0] * len(units))
     # Everything on the fastest PNode with enough memory.
     starts.append(next(([h] * len(units) for h in stages.hosts if stages.need(0) <= candidates[h].memory_bytes), None))
-    found: dict[tuple[int, ...], tuple[int, int]] = {}
+    scores: dict[tuple[int, ...], tuple[int, int]] = {}
 
     def keep() -> None:
-        found[tuple(stages.assignment)] = stages.score()
+        scores[tuple(stages.assignment)] = stages.score()
 
     for start in starts:
         if start is None:
@@ -186,7 +186,7 @@ def _assignment(problem: Problem, stages: Stages, in_pairs: bool = True) -> list
                 _local_search(stages)
                 keep()
     if len(units) <= EXACT_UNITS_MOST:
-        searched = _branch_and_bound(stages, min(found.values(), default=None))
+        searched = _branch_and_bound(stages, min(scores.values(), default=None))
         if searched is not None:
             stages.load(searched)
             _local_search(stages)
@@ -195,8 +195,8 @@ def _assignment(problem: Problem, stages: Stages, in_pairs: bool = True) -> list
     def moved(assignment: Sequence[int]) -> int:
         return sum(len(unit.vnodes) for unit, old, new in zip(units, stays, assignment, strict=True) if old != new)
 
-    enough = STAY_FACTOR * min((slowest for slowest, _ in found.values()), default=0)
-    ranked = ((s[0] > enough, moved(a) if problem.current and s[0] <= enough else 0, s, a) for a, s in found.items())
+    enough = STAY_FACTOR * min((slowest for slowest, _ in scores.values()), default=0)
+    ranked = ((s[0] > enough, moved(a) if problem.current and s[0] <= enough else 0, s, a) for a, s in scores.items())
     best = min(ranked, default=(None,))[-1]
     return None if best is None else list(best)
 
@@ -290,11 +290,11 @@ def _split(stages: Stages) -> list[int] | None:
     low, high = 0, max(stages.spent)
     while best is not None and high - low > high // 1000:
         middle = (low + high) // 2
-        found = fill(middle)
-        if found is None:
+        filled = fill(middle)
+        if filled is None:
             low = middle
         else:
-            best, high = found, middle
+            best, high = filled, middle
     return best
 
 
@@ -406,17 +406,17 @@ def _finish(
     times = {c.peer: predicted[c.peer] for c in problem.candidates if c.peer in predicted}
     hosts = [c for c in candidates if c.peer in times]
     held = [memory_of(problem, [v for v, peer in spots.items() if peer == c.peer], 1) for c in hosts]
-    for one, host in zip(held, hosts, strict=True):
-        if one.activations:
+    for need, host in zip(held, hosts, strict=True):
+        if need.activations:
             # This is at least 1, because the assignment fits with the window of ``stages``.
-            window = min(window, 1 + (host.memory_bytes - one.total) // one.activations)
+            window = min(window, 1 + (host.memory_bytes - need.total) // need.activations)
     total = sum(stage.compute_s for stage in times.values()) or 1.0
     chosen = {candidates[host].peer: "it is trusted" for host in trusted}
     chosen |= {candidates[host].peer: "it reads the data directly" for host in near_data}
     why = {
         c.peer: f"{times[c.peer].compute_s / total:.0%} of the predicted work at {c.gflops:.0f} GFLOP/s, "
-        f"{mb(one.total + (window - 1) * one.activations)} of {mb(c.memory_bytes)} free, class {c.numeric_class[:8]}"
+        f"{mb(need.total + (window - 1) * need.activations)} of {mb(c.memory_bytes)} free, class {c.numeric_class[:8]}"
         + (f"; chosen from PNodes of similar speed because {chosen[c.peer]}" if c.peer in chosen else "")
-        for c, one in zip(hosts, held, strict=True)
+        for c, need in zip(hosts, held, strict=True)
     }
     return Placement(spots=spots, window=window, why={v: why[peer] for v, peer in spots.items()}, stages=times)

@@ -258,12 +258,12 @@ class Clients:
         if reason := why_no_kv_cache(owner.served):
             raise NotInThisVersion(f"model {owner.record.network_name!r} cannot serve inference requests: {reason}")
         await owner.commits.load()
-        found = [
+        commits = [
             (commit.step, owner.commits.manifests.get(commit.manifest))
             for commit in owner.state.commits
             if commit.manifest
         ]
-        readable = [(step, manifest) for step, manifest in found if manifest is not None]
+        readable = [(step, manifest) for step, manifest in commits if manifest is not None]
         if not readable:
             raise Unavailable(f"session {owner.id} has no readable checkpoint")
         step, manifest = readable[-1]
@@ -308,8 +308,8 @@ class Clients:
         def late(reason: str) -> None:
             self._effects.refuse(request, StoreUnavailable(f"{key} could not be stored: {reason}"))
 
-        found = await self._effects.write(key, message.definition, late)
-        if found not in (None, message.definition):
+        existing = await self._effects.write(key, message.definition, late)
+        if existing not in (None, message.definition):
             raise CorruptObject(f"{key} is damaged in the store: delete it there, then create the model again")
         self._sessions.networks[network.id] = network
         return m.NetworkCreated(network=network.id)
@@ -459,16 +459,16 @@ class Clients:
 
     async def _read(self, owner: Owner) -> m.SessionFiles:
         """A session's record and complete log, with access tokens, so that a client can verify or load it."""
-        found = await read_entries(self._effects, owner.id, 1)
+        entries = await read_entries(self._effects, owner.id, 1)
         try:
-            commits = replay(found).commits
+            commits = replay(entries).commits
         except ProtocolError as error:
             raise StoreError(f"session {owner.id}: {error}") from error
         return m.SessionFiles(
             session=owner.id,
             record=owner.record.unnamed().to_bytes(),
             definition=self._definition(owner.written),
-            entries=tuple(found),
+            entries=tuple(entries),
             commits=tuple(m.CommitInfo(step=c.step, manifest=c.manifest) for c in commits if c.manifest is not None),
             token=self._effects.token(f"objects/{owner.id}/read"),
             rows_token=self._effects.token(f"rows/{owner.record.dataset}"),

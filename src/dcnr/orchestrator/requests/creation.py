@@ -95,9 +95,9 @@ class Creation:
             text = f"session {record.id} starts as soon as the store accepts its record: {reason}"
             effects.refuse(request, StoreUnavailable(text))
 
-        found = await effects.write(record_key(record.id), record.to_bytes(), late)
+        earlier = await effects.write(record_key(record.id), record.to_bytes(), late)
         if record.id not in sessions.owners:
-            if found is None or found == record.to_bytes():
+            if earlier is None or earlier == record.to_bytes():
                 owner = sessions.add(record.id, record, network, SessionState(), targets)
                 created = {"network": record.network_name, "steps": record.recipe.steps}
                 effects.emit("session_created", record.id, with_model_name(created, effects.model_name(record)))

@@ -19,10 +19,10 @@ def find_id(name: str, known: Iterable[str], what: str, see: str) -> str:
         return name
     if len(name) < PREFIX_LEAST:
         raise UnknownName(f"unknown {what} {name!r}: give at least {PREFIX_LEAST} characters of its id; see `{see}`")
-    found = [each for each in ids if each.startswith(name)]
-    if len(found) != 1:
-        raise UnknownName(f"{'ambiguous' if found else 'unknown'} {what} {name!r}: see `{see}`")
-    return found[0]
+    matches = [each for each in ids if each.startswith(name)]
+    if len(matches) != 1:
+        raise UnknownName(f"{'ambiguous' if matches else 'unknown'} {what} {name!r}: see `{see}`")
+    return matches[0]
 
 
 def imported_model_names(releases: Iterable[Release]) -> dict[str, str]:

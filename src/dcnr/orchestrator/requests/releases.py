@@ -209,11 +209,11 @@ class StoredReleases:
     async def _check_new(self, name: str, network: str, data: str = "") -> Network:
         """Checks that a release with this name may be created, and returns its model. Raises :class:`DCNRError`. The same release may exist
         already, because clients retry."""
-        found = await self._sessions.find_new(network, self._sessions.find_network)
-        self._check_free(name, found.id)
-        check_charter(self._effects, found.id, data)
-        check_limit(self._effects, "parameters", found.parameter_count)
-        return found
+        model = await self._sessions.find_new(network, self._sessions.find_network)
+        self._check_free(name, model.id)
+        check_charter(self._effects, model.id, data)
+        check_limit(self._effects, "parameters", model.parameter_count)
+        return model
 
     def _check_free(self, name: str, network: str = "") -> None:
         """Raises :class:`DCNRError` if there cannot be one more release, or none with this name. A release of ``network`` may have it."""
@@ -359,14 +359,14 @@ class StoredReleases:
         losses: list[float] = []
         reasons: list[str] = []
         for operator in operators:
-            found = await self._evaluated(owner, commit, operator)
-            if isinstance(found, str):
-                reasons.append(f"{operator[:12]}: {found}")
-            elif any(abs(found.loss - loss) < LOSS_UNIT for loss in losses):
-                check_limit(self._effects, "validation", units := math.ceil(found.loss / LOSS_UNIT))
+            result = await self._evaluated(owner, commit, operator)
+            if isinstance(result, str):
+                reasons.append(f"{operator[:12]}: {result}")
+            elif any(abs(result.loss - loss) < LOSS_UNIT for loss in losses):
+                check_limit(self._effects, "validation", units := math.ceil(result.loss / LOSS_UNIT))
                 return units
             else:
-                losses.append(found.loss)
+                losses.append(result.loss)
         details = "; ".join((*(f"found a loss of {loss:.4f}" for loss in losses), *reasons)) or "there are none"
         raise Refused(
             "the charter limits the validation loss, which counts when PNodes of two trusted operators have computed the same one: "
@@ -388,10 +388,10 @@ class StoredReleases:
         self._report_progress(request, done, size)
         weights: dict[VNodeId, WeightsObject] = {}
         for vnode, state in manifest.states.items():
-            found = await self._effects.weights_of(object_key(owner.id, state.sha256))
-            if found.damaged:
-                raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {found.damaged}")
-            weights[vnode] = WeightsObject(sha256=found.sha256, size_bytes=found.size_bytes)
+            result = await self._effects.weights_of(object_key(owner.id, state.sha256))
+            if result.damaged:
+                raise Unavailable(f"the checkpoint of step {commit.step} of session {owner.id}: {result.damaged}")
+            weights[vnode] = WeightsObject(sha256=result.sha256, size_bytes=result.size_bytes)
             done += state.size_bytes
             self._report_progress(request, done, size)
         return weights

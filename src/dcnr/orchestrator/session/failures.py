@@ -128,8 +128,8 @@ class Failures:
             self._refused[peer] = newest
         elif session.audits.leave_out(peer):
             del self._refused[peer]
-            told = f"the session continues without it, because the states that it uploads are refused: {reason}"
-            session.emit(events.PNodeLost(peer=peer, reason=told, vnodes=hosted))
+            text = f"the session continues without it, because the states that it uploads are refused: {reason}"
+            session.emit(events.PNodeLost(peer=peer, reason=text, vnodes=hosted))
             self._placing.readmit_later()
             self._placing.roll_back()
 

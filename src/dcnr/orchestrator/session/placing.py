@@ -132,11 +132,11 @@ class Placing:
 
     def _without(self, hopeless: list[Problem]) -> Problem:
         """The next placement problem to try: it admits less suitable PNodes if the better ones have proved ``hopeless``."""
-        found = self.problem()
-        if found in hopeless:
-            found = self.problem(last_resort=True)
+        problem = self.problem()
+        if problem in hopeless:
+            problem = self.problem(last_resort=True)
         # PNodes that cannot reach each other may do so later, and then the session continues.
-        return found if found not in hopeless else self.problem(last_resort=True, together=True)
+        return problem if problem not in hopeless else self.problem(last_resort=True, together=True)
 
     def _wait(self, reason: str) -> None:
         session = self._session
@@ -279,9 +279,9 @@ class Placing:
         self.new_failures = []
         self.next_kind = Kind.ROLLBACK
         session.recovery.reached("logged")
-        found = _events(index, before, session.state, answer)
-        self.placed = found[-1]
-        for event in found:
+        new_events = _events(index, before, session.state, answer)
+        self.placed = new_events[-1]
+        for event in new_events:
             session.emit(event)
 
     # --- tickets --------------------------------------------------------------------------------------------
@@ -403,7 +403,7 @@ def _events(
     index: LogIndex, before: Mapping[VNodeId, Spot], state: SessionState, answer: Placement
 ) -> tuple[*tuple[events.VNodeMoved | events.ExactnessLost, ...], events.Placed]:
     """The events that announce the placement at log ``index``: moved VNodes, a change of numeric class, and finally ``Placed``."""
-    found: list[events.VNodeMoved | events.ExactnessLost] = [
+    changes: list[events.VNodeMoved | events.ExactnessLost] = [
         events.VNodeMoved(vnode=v, source=before[v].peer, target=spot.peer, index=index, why=answer.why[v])
         for v, spot in state.placement.items()
         if v in before and before[v].peer != spot.peer
@@ -411,9 +411,9 @@ def _events(
     old = sorted({s.numeric_class for s in before.values()})
     new = sorted({s.numeric_class for s in state.placement.values()})
     if (old and old != new) or (not old and len(new) > 1):
-        found.append(events.ExactnessLost(index=index, old=",".join(old), new=",".join(new)))
+        changes.append(events.ExactnessLost(index=index, old=",".join(old), new=",".join(new)))
     return (
-        *found,
+        *changes,
         events.Placed(
             index=index,
             base_step=state.base.step,

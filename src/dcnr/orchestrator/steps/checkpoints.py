@@ -330,8 +330,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         if self._current is not None or self.busy:
             raise Unavailable("a checkpoint is being written, read back or dropped: try again in a moment")
         self.busy, self._busy_since = True, self._effects.now
-        found = await self._commits.collect(delete=delete)
+        result = await self._commits.collect(delete=delete)
         self._free()
-        if isinstance(found, str):
-            raise Unavailable(found)
-        return found
+        if isinstance(result, str):
+            raise Unavailable(result)
+        return result

@@ -116,8 +116,8 @@ class Commits:
 
     def states(self, manifest: Sha256 | None) -> dict[VNodeId, StoredState | None]:
         """The state of each VNode in a loaded manifest; ``manifest`` ``None`` = the initial states."""
-        found = self.initial if manifest is None else self.manifests[manifest]
-        return {v: found.states.get(v) if found else None for v in self.stateful}
+        loaded = self.initial if manifest is None else self.manifests[manifest]
+        return {v: loaded.states.get(v) if loaded else None for v in self.stateful}
 
     def known(self) -> list[RestorePoint]:
         """The initial state and all commits, as far as their manifests are known."""
@@ -126,17 +126,17 @@ class Commits:
 
     async def load_losses(self) -> None:
         """Read losses and clipping factors of all steps up to the newest commit or base, from its manifest to the first."""
-        found: list[CheckpointManifest] = []
+        chain: list[CheckpointManifest] = []
         sha256 = self._log.state.furthest().manifest
         while sha256 is not None:
             try:
-                found.append(self.manifests.get(sha256) or await self._read(sha256))
-                sha256 = found[-1].previous
+                chain.append(self.manifests.get(sha256) or await self._read(sha256))
+                sha256 = chain[-1].previous
             except ProtocolError:
                 # Losses are not needed to continue, so a gap must not stop a session.
                 newest = self._log.state.newest().manifest
                 sha256 = newest if sha256 == self._log.state.base.manifest != newest else None
-        for manifest in reversed(found):
+        for manifest in reversed(chain):
             self.losses.update(manifest.losses)
             self.scales.update(manifest.scales)
 
@@ -251,9 +251,7 @@ class Commits:
         """Objects that are used by a valid commit, the base or the initial weights."""
         state = self._log.state
         named = [self.manifests.get(c.manifest) for c in (*state.commits, state.base) if c.manifest is not None]
-        return {
-            object_key(self._id, s.sha256) for found in (*named, self.initial) if found for s in found.states.values()
-        }
+        return {object_key(self._id, s.sha256) for each in (*named, self.initial) if each for s in each.states.values()}
 
     async def collect(self, *, delete: bool) -> tuple[str, ...] | str:
         """Find, and with ``delete`` remove, objects that abandoned snapshots have left: their keys, or the reason of a refusal."""

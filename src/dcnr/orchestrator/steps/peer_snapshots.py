@@ -147,18 +147,18 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         snapshot, state = self.newest, self._log.state
         if snapshot is None or snapshot.step != state.base.step or not state.on_pnodes():
             return {}
-        found = {}
+        holders = {}
         for vnode in snapshot.keepers:
             host = state.placement[vnode].peer
             keepers = self._keepers(snapshot, vnode) or list(snapshot.keepers[vnode])
             # A leaving PNode may end at any moment, and one that did not answer may have ended.
             keepers.sort(key=lambda k: (self._effects.nodes.in_doubt(k.peer), self._effects.nodes.is_leaving(k.peer)))
-            found[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
+            holders[vnode] = next((k for k in keepers if k.peer == host), keepers[0])
         # The keepers of a previous owner's snapshot know its token. Send the new one only when tickets with it follow: hosts that already
         # have tickets use the old one, and PNodes accept two tokens.
-        for peer in sorted({holder.peer for holder in found.values()} - self.replica_holders):
+        for peer in sorted({holder.peer for holder in holders.values()} - self.replica_holders):
             self.admit(peer)
-        return found
+        return holders
 
     def drop_keeper(self, vnode: VNodeId, keeper: m.Neighbour) -> None:
         """A state could not be read from ``keeper``: use another keeper, if there is one."""

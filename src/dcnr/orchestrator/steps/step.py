@@ -41,11 +41,11 @@ class FinishedStep:
 def done_before(segments: Sequence[Segment]) -> dict[int, frozenset[int]]:
     """For each segment, the downstream segments that must have finished a microbatch when it has: their gradients led to its own."""
     sends = {edge: segment.index for segment in segments for edge in segment.grads_out}
-    found: dict[int, frozenset[int]] = {}
+    before: dict[int, frozenset[int]] = {}
     for segment in reversed(segments):
         consumers = {sends[edge] for edge in segment.grads_in}
-        found[segment.index] = frozenset(consumers).union(*(found[index] for index in consumers))
-    return found
+        before[segment.index] = frozenset(consumers).union(*(before[index] for index in consumers))
+    return before
 
 
 class StepMachine:
@@ -261,8 +261,8 @@ class StepMachine:
         for loss in reported:
             if loss.step == step and loss.vnode in self._costs:
                 whole.losses[(self._costs[loss.vnode][0], loss.microbatch)] = loss.loss
-        wanted = len(self._weights) * self.recipe.microbatches
-        return self._total(whole) if len(whole.losses) == wanted else None
+        expected = len(self._weights) * self.recipe.microbatches
+        return self._total(whole) if len(whole.losses) == expected else None
 
     # --- decisions ------------------------------------------------------------------------------------------
 
@@ -326,13 +326,13 @@ class StepMachine:
         return finished
 
     def _measured(self, step: _StepReports) -> dict[str, float]:
-        found = step.metrics | {
+        measured = step.metrics | {
             name: root_mean_square(
                 [step.squares_of[(name, microbatch)] for microbatch in range(self.recipe.microbatches)], elements
             )
             for name, elements in self._elements.items()
         }
-        values = ((metric.name, found.get(metric.name, math.nan)) for metric in self._metrics)
+        values = ((metric.name, measured.get(metric.name, math.nan)) for metric in self._metrics)
         return {name: value for name, value in values if math.isfinite(value)}
 
     def _total(self, step: _StepReports) -> float:

@@ -114,9 +114,9 @@ def _shard_reads(network: Network, manifest: Manifest, context: int) -> Iterator
 async def load_targets(effects: Effects, network: Network, record: Record) -> Targets:
     """Loads the counts of a dataset's ignored targets, if the record says that there are any. The dataset has those of -100; for another
     ``ignore_index``, the target column is read shard by shard and counted here. Raises :class:`InvalidData`."""
-    found: dict[CountKey, bytes] = {}
+    ignored: dict[CountKey, bytes] = {}
     if record.valid_targets_per_row >= 0:
-        return Targets(found)
+        return Targets(ignored)
     try:
         manifest = await effects.dataset(record.dataset)
         if manifest is None:
@@ -135,5 +135,5 @@ async def load_targets(effects: Effects, network: Network, record: Record) -> Ta
         if data is None or hashlib.sha256(data).hexdigest() != reading.shard.sha256:
             raise InvalidData(f"{key} is missing or damaged: add the data again to repair it")
         counts = data if reading.counter is None else reading.counter.add(data)
-        found[reading.part] = found.get(reading.part, b"") + counts
-    return Targets(found)
+        ignored[reading.part] = ignored.get(reading.part, b"") + counts
+    return Targets(ignored)

@@ -244,8 +244,8 @@ class ContributorSession:
                 self.ticket.session, updates=False, delay=self.record.recipe.delay, cut=self._cut
             )
         steps = (each for each in self._steps.values() if each.step > process.step or each.work is work)
-        wanted = ((each, number) for each in steps for number in each.pending())
-        for each, number in islice(wanted, self.threads + self._limits.contributed_ahead) if process.columns else ():
+        pending = ((each, number) for each in steps for number in each.pending())
+        for each, number in islice(pending, self.threads + self._limits.contributed_ahead) if process.columns else ():
             each.read(number, self._fetch_examples)
         self.shard_exchange.delete_unused(work.step - process.delay, self._limits.published_kept, self._reading)
         if not self._loading and self._next_weights(process) is not None:

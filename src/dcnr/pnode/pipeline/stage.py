@@ -128,18 +128,18 @@ class StageScheduler:
             1 <= frame.step <= host.recipe.steps and 0 <= frame.microbatch < host.recipe.microbatches
         ):
             return FrameStatus.REFUSED, f"no microbatch {frame.microbatch} of step {frame.step} in this session"
-        wanted, shape = host.expected(frame.edge), frame.tensor.shape
+        spec, shape = host.expected(frame.edge), frame.tensor.shape
         fits = (
-            len(shape) == len(wanted.shape) and all(0 < s <= w for s, w in zip(shape, wanted.shape, strict=True))
+            len(shape) == len(spec.shape) and all(0 < s <= w for s, w in zip(shape, spec.shape, strict=True))
             if host.serving
-            else shape == wanted.shape
+            else shape == spec.shape
         )
-        if not fits or frame.tensor.dtype != wanted.dtype:
+        if not fits or frame.tensor.dtype != spec.dtype:
             edge = host.network.definition.edges[frame.edge]
             return (
                 FrameStatus.REFUSED,
                 f"edge {frame.edge} ({edge.source} to {edge.target}): found {frame.tensor.dtype} {list(shape)}, "
-                f"expected {wanted.dtype} {list(wanted.shape)}",
+                f"expected {spec.dtype} {list(spec.shape)}",
             )
         if self._key(frame) in self._seen or frame.step < self._forgotten_before():
             return FrameStatus.DUPLICATE, ""
@@ -245,7 +245,7 @@ class StageScheduler:
             entries = (definition.inputs[i] for i in segment.inputs)
             inputs += [work.columns[entry.name if work.opened.inline else entry.column] for entry in entries]
             inputs += [work.columns[definition.costs[c].target] for c in segment.costs]
-        wanted = tuple(
+        outputs = tuple(
             (position, (r.vnode, r.slot, r.last_position))
             for position, r in enumerate(host.tickets.results)
             if r.vnode in segment.vnodes
@@ -267,7 +267,7 @@ class StageScheduler:
                 microbatch=microbatch,
                 first_row=microbatch * host.tickets.rows,
                 training=not host.serving,
-                results=tuple(r for _, r in wanted),
+                results=tuple(r for _, r in outputs),
                 top_k=host.tickets.top_k,
                 measured=tuple(part.inputs[edge] for edge, _ in watched),
             ),
@@ -296,7 +296,7 @@ class StageScheduler:
                 ),
                 waits=True,
             )
-        for (position, _), tensor in zip(wanted, result.results, strict=True):
+        for (position, _), tensor in zip(outputs, result.results, strict=True):
             self._outbox.send(host.owner, -1 - position, Direction.FORWARD, step, microbatch, tensor)
         if not segment.backward or host.serving:
             self._close(step, microbatch, segment, part, 0.0)

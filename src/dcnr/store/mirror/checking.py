@@ -36,10 +36,10 @@ async def check(
     """Find the missing and damaged objects of a store, which may be in use. ``other``: its mirror, or the store that it mirrors.
     ``hashes``: verify all bytes. ``skip``: sessions to ignore."""
     sound: set[str] = set()
-    found = await _Walk(store, other, sound, hashes).run(skip)
+    suspects = await _Walk(store, other, sound, hashes).run(skip)
     # What was deleted on purpose meanwhile is not needed any more in a second walk.
-    again = await _Walk(store, other, sound, hashes).run(skip) if found else {}
-    return [finding for key, finding in again.items() if key in found]
+    again = await _Walk(store, other, sound, hashes).run(skip) if suspects else {}
+    return [finding for key, finding in again.items() if key in suspects]
 
 
 async def repair(store: Store, other: Store, findings: Sequence[Finding]) -> None:

@@ -18,34 +18,34 @@ from dcnr.store.mirror.objects import listed
 async def differences(one: Store, other: Store) -> dict[str, tuple[str, str]]:
     """Returns the items (sessions, datasets, members and so on) that differ, each with its state in both stores; '' = absent."""
     first, second = await _contents(one), await _contents(other)
-    found = {what: (first.get(what, ""), second.get(what, "")) for what in sorted({*first, *second})}
-    return {what: both for what, both in found.items() if both[0] != both[1]}
+    pairs = {what: (first.get(what, ""), second.get(what, "")) for what in sorted({*first, *second})}
+    return {what: both for what, both in pairs.items() if both[0] != both[1]}
 
 
 async def _contents(store: Store) -> dict[str, str]:
     """Summarize a store as a state for each item. Sessions are named by their original ids, which a failover does not change."""
-    lineage, found, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
+    lineage, items, releases = Lineage(stores=await markers.stores_of(store)), {}, release.Releases()
     keys = sorted(await listed(store))
     for key in keys:
         with suppress(DCNRError):  # `dcnr store check` reports what cannot be read.
             if key.startswith("charter/"):
-                found[f"charter {(await store.sha256(key))[:12]}"] = f"number {int(key.rpartition('/')[2])}"
+                items[f"charter {(await store.sha256(key))[:12]}"] = f"number {int(key.rpartition('/')[2])}"
             elif key.startswith("community/members/"):
-                found[f"member {key.rpartition('/')[2]}"] = "joined"
+                items[f"member {key.rpartition('/')[2]}"] = "joined"
             elif key.startswith("community/excluded/"):
-                found[f"exclusion {(await store.get(key)).decode(errors='replace')}"] = "decided"
+                items[f"exclusion {(await store.get(key)).decode(errors='replace')}"] = "decided"
             elif key.endswith("/manifest.json"):
                 described = dataset.Manifest.from_bytes(await store.get(key))
-                found[f"dataset {described.id[:12]}"] = described.name
+                items[f"dataset {described.id[:12]}"] = described.name
             elif key.startswith("releases/log/"):
                 releases.take(await store.get(key))
     for id in releases.known:
         with suppress(DCNRError):
-            found[f"release {id[:12]}"] = release.Release.from_bytes(await store.get(release.description_key(id))).name
+            items[f"release {id[:12]}"] = release.Release.from_bytes(await store.get(release.description_key(id))).name
     for session in layout.sessions_in(keys):
         with suppress(DCNRError):
             record, log = Record.from_bytes(await store.get(record_key(session))), ReplayedLog(session)
             await log.read(store)
             first, name = [session, *lineage.former_ids(record)][-1], f" ({record.name})" if record.name else ""
-            found[f"session {first[:12]}{name}"] = f"{log.state.status}, checkpoint of step {log.state.newest().step}"
-    return found
+            items[f"session {first[:12]}{name}"] = f"{log.state.status}, checkpoint of step {log.state.newest().step}"
+    return items

@@ -106,13 +106,13 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
 
 async def _commits(store: Store, log: ReplayedLog, new: SessionId) -> tuple[Base, ...]:
     """Copy the complete checkpoints to the new session, and return them: those that are not dropped, and enough of the others."""
-    found: list[Base] = []
+    commits: list[Base] = []
     for commit in reversed(log.valid):
-        wanted = commit in log.state.commits or len(found) < CHECKPOINTS_KEPT
-        older = not found or commit.step < found[0].step
-        if wanted and older and await _checkpoint(store, log.session, new, commit.manifest):
-            found.insert(0, commit)
-    return tuple(found)
+        keep = commit in log.state.commits or len(commits) < CHECKPOINTS_KEPT
+        older = not commits or commit.step < commits[0].step
+        if keep and older and await _checkpoint(store, log.session, new, commit.manifest):
+            commits.insert(0, commit)
+    return tuple(commits)
 
 
 async def _checkpoint(store: Store, old: SessionId, new: SessionId, manifest: Sha256 | None) -> bool:

@@ -48,13 +48,13 @@ def roots(keys: Iterable[str]) -> list[str]:
 
 def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
     """Group keys by session, without ``HEAD`` pointers and the temporary objects of audits and contributors."""
-    found: dict[SessionId, set[str]] = {}
+    by_session: dict[SessionId, set[str]] = {}
     for key in keys:
         if key.startswith("sessions/") and not key.endswith("/log/HEAD"):
             session = SessionId(key.split("/")[1])
             if not is_temporary(session) and not session.endswith(SHARED):
-                found.setdefault(session, set()).add(key)
-    return found
+                by_session.setdefault(session, set()).add(key)
+    return by_session
 
 
 def deleted_datasets(keys: Iterable[str]) -> set[str]:

@@ -42,16 +42,16 @@ class ReplayedLog:
 
     async def read(self, store: Store) -> list[bytes]:
         """Read and apply the entries up to the first missing one, and return them. Raises :class:`~dcnr.errors.ProtocolError`."""
-        found = []
+        entries = []
         while (data := await read(store, self.next_key)) is not None:
             self.take(data)
-            found.append(data)
-        return found
+            entries.append(data)
+        return entries
 
 
 async def states(store: Store, session: SessionId, manifest: Sha256 | None) -> frozenset[str]:
     """The keys of the objects of a checkpoint. Raises :class:`~dcnr.errors.NotFound` and :class:`~dcnr.errors.ProtocolError`."""
     if manifest is None:
         return frozenset()
-    found = CheckpointManifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)
-    return frozenset(object_key(session, state.sha256) for state in found.states.values())
+    parsed = CheckpointManifest.from_bytes(await store.get(manifest_key(session, manifest)), manifest)
+    return frozenset(object_key(session, state.sha256) for state in parsed.states.values())

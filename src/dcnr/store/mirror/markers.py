@@ -58,10 +58,10 @@ async def stores_of(store: Store) -> tuple[str, ...]:
 
 
 async def _mirrors(store: Store) -> list[str]:
-    found: list[str] = []
-    while (data := await read(store, _mirror_key(len(found) + 1))) is not None:
-        found.append(data.decode(errors="replace"))
-    return found
+    mirrors: list[str] = []
+    while (data := await read(store, _mirror_key(len(mirrors) + 1))) is not None:
+        mirrors.append(data.decode(errors="replace"))
+    return mirrors
 
 
 def _mirror_key(number: int) -> str:

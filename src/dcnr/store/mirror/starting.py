@@ -43,7 +43,7 @@ async def _superseded(store: Store, url: str) -> Refused:
 
 async def begin(
     store: Store,
-    wanted: str | None,
+    requested: str | None,
     *,
     sure: bool,
     peer: PeerId,
@@ -53,21 +53,21 @@ async def begin(
     unix_s: Callable[[], float],
     tell: Callable[[str], None],
 ) -> tuple[Lineage, Mirror | None]:
-    """Promote the store if it is a mirror, and prepare its own mirror. ``wanted``: a URL, '' = none, ``None`` = the recorded one. ``sure``:
+    """Promote the store if it is a mirror, and prepare its own mirror. ``requested``: a URL, '' = none, ``None`` = the recorded one. ``sure``:
     from :func:`refuse_if_continued`. ``tell`` gets messages for the user. Raises what :meth:`Mirror.reach` does."""
     known = await markers.mirror_of(store)
-    url, mirror = known if wanted is None else wanted, None
+    url, mirror = known if requested is None else requested, None
     if url:
         source = markers.PrimaryStore(url=store.url, stores=await markers.stores_of(store))
         mirror = Mirror(
             store=store, source=source, url=url, open=open, limits=limits, post=post, unix_s=unix_s, tell=tell
         )
         try:
-            await mirror.reach(create=wanted is not None)
+            await mirror.reach(create=requested is not None)
         except markers.ContinuedElsewhere:
             raise await _superseded(store, url) from None
     lineage = await lineage_of(store, peer, tell)
-    if lineage.continued and wanted is None and not url:
+    if lineage.continued and requested is None and not url:
         tell("this store was a mirror, and has none itself: give one with --mirror")
     await markers.remember(store, url)
     return replace(lineage, mirror=url or known, unsure=not sure), mirror

@@ -92,9 +92,9 @@ class OrchestratorClient:
     async def _failed(self, error: grpc.aio.AioRpcError) -> DCNRError:
         """Convert the error of a failed call, and drop the pinned certificate: after a changed certificate the next call identifies the
         server again, and after no answer the next client does, because a host name may stand for several machines."""
-        found = status.from_rpc_error(error, self.address)
-        if isinstance(found, Unreachable):
+        failure = status.from_rpc_error(error, self.address)
+        if isinstance(failure, Unreachable):
             self._channels.forget(self.address)
-        if transport.is_other_certificate(found):
+        if transport.is_other_certificate(failure):
             await self.close()
-        return found
+        return failure

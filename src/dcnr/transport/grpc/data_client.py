@@ -325,9 +325,9 @@ class DataClient:
             raise WireError(f"{key} ended after {content.tell()} bytes")
         # Return the buffer without a copy, so that the object is in memory only once.
         data = content.getvalue()
-        found = await asyncio.to_thread(_sha256, data)
-        if found != download.sha256:
-            raise CorruptObject(f"{key} from {address} has hash {found}")
+        actual = await asyncio.to_thread(_sha256, data)
+        if actual != download.sha256:
+            raise CorruptObject(f"{key} from {address} has hash {actual}")
         return data
 
     def _extend(self, deadline: asyncio.Timeout, size: int) -> None:
@@ -411,9 +411,9 @@ class DataClient:
         if offset != len(view) or len(columns) != len(ref.columns):
             raise WireError(f"rows of {ref.dataset} ended too early")
         for tensor, value in columns:
-            found = await asyncio.to_thread(_sha256, self._table.backend.view(value))
-            if found != tensor.digest:
-                raise WireError(f"rows of {ref.dataset} from {address} have hash {found}")
+            actual = await asyncio.to_thread(_sha256, self._table.backend.view(value))
+            if actual != tensor.digest:
+                raise WireError(f"rows of {ref.dataset} from {address} have hash {actual}")
         return tuple(
             TensorRef(handle=self._table.put(value), shape=tensor.shape, dtype=tensor.dtype, digest=tensor.digest)
             for tensor, value in columns

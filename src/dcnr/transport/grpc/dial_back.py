@@ -76,8 +76,8 @@ class DialBack:
             self._running -= 1
         addresses = [join_address(seen, port) for port, reason in zip(ports, reasons, strict=True) if not reason]
         self._remember(PeerId(request.peer), source.version, addresses)
-        found = [reachability_pb2.DialledPort(port=p, reason=r) for p, r in zip(ports, reasons, strict=True)]
-        return reachability_pb2.DialledBack(seen=seen, ports=found, relays=self.relays(), peer=self._peer)
+        dialed = [reachability_pb2.DialledPort(port=p, reason=r) for p, r in zip(ports, reasons, strict=True)]
+        return reachability_pb2.DialledBack(seen=seen, ports=dialed, relays=self.relays(), peer=self._peer)
 
     def _remember(self, peer: PeerId, version: int, addresses: Sequence[str]) -> None:
         """Record where a peer was reached with IP ``version``, and keep its addresses of the other version."""
@@ -133,12 +133,12 @@ class DialBack:
         except OSError as error:
             return os.strerror(error.errno).lower() if error.errno else str(error)
         try:
-            found = await _call(self._channels, address, "Identify", reachability_pb2.IdentifyRequest(), self._limits)
+            reply = await _call(self._channels, address, "Identify", reachability_pb2.IdentifyRequest(), self._limits)
         except DCNRError as error:
             return f"a program answers there, but not as a peer: {error}"
         finally:
             self._channels.forget(address)  # Another peer may be there tomorrow.
-        return "" if found.peer == peer else f"peer {found.peer} answers there"
+        return "" if reply.peer == peer else f"peer {reply.peer} answers there"
 
 
 async def ask(
@@ -146,14 +146,14 @@ async def ask(
 ) -> DialBackResult:
     """Ask the peer at an address to connect back to ``peer``. Raises :class:`DCNRError`."""
     request = reachability_pb2.DialBackRequest(peer=peer, ports=ports)
-    found = await _call(channels, address, "DialBack", request, limits)
+    reply = await _call(channels, address, "DialBack", request, limits)
     return DialBackResult(
         by=address,
-        peer=PeerId(found.peer),
-        seen=found.seen,
+        peer=PeerId(reply.peer),
+        seen=reply.seen,
         near=await asyncio.to_thread(own_address, address),
-        ports={int(each.port): each.reason for each in found.ports},
-        relays=tuple(found.relays),
+        ports={int(each.port): each.reason for each in reply.ports},
+        relays=tuple(reply.relays),
     )
 
 

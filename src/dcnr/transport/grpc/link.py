@@ -377,10 +377,10 @@ class Link:
         if self._continued is not None:
             header, size = self._continued
             self._continued = None
-            found = next((frame for frame in self._tensors if to_proto(frame) == header), None)
-            if found is not None and 0 < size <= tensor_bytes(found.tensor):
-                self._tensors.remove(found)
-                self._tensors.appendleft(found)
+            queued = next((frame for frame in self._tensors if to_proto(frame) == header), None)
+            if queued is not None and 0 < size <= tensor_bytes(queued.tensor):
+                self._tensors.remove(queued)
+                self._tensors.appendleft(queued)
                 offset = size
         frame = self._tensors[0]
         self._numbers += 1
@@ -421,8 +421,8 @@ class Link:
         return False
 
     async def _take(self, data: bytes) -> None:
-        if (found := split_chunk(data)) is not None:
-            chunk, content = found
+        if (split := split_chunk(data)) is not None:
+            chunk, content = split
             self._count(len(content), chunk.answer)
             await self._take_chunk(chunk, content)
             return

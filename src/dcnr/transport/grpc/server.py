@@ -169,10 +169,10 @@ async def serve(
         return server
 
     credentials = None if security is None else security.server_credentials()
-    found = addresses = await _resolve(listen, host, port)
+    resolved = addresses = await _resolve(listen, host, port)
     if commands and host in _EVERY:
         # Loopback is for commands. A machine without a network has no other address yet.
-        addresses = [a for a in found if not ipaddress.ip_address(a).is_loopback]
+        addresses = [a for a in resolved if not ipaddress.ip_address(a).is_loopback]
     server, bound = await _bound(make, listen, addresses, port, credentials)
     if commands:
         near, asked = parse_address(commands)
@@ -190,7 +190,7 @@ async def serve(
         hub.descriptor = replace(hub.descriptor, addresses=tuple(announced))
     hub.server = bound_server = Server(server, address, relay)
     if host in _EVERY:
-        bound_server.follow(make, listen, found, bound, credentials)
+        bound_server.follow(make, listen, resolved, bound, credentials)
     return bound_server
 
 
@@ -201,14 +201,14 @@ async def _resolve(listen: str, host: str, port: int) -> list[str]:
     """Resolve ``host`` to addresses of this machine, which the server binds separately. gRPC would also bind all IPv6 addresses for
     0.0.0.0, and would accept a name if only one of its addresses is free."""
     if host in _EVERY:
-        found = _own_addresses(host)
+        addresses = _own_addresses(host)
     else:
         try:
             names = await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
         except socket.gaierror as error:
             raise UsageError(f"cannot listen on {listen}: {host} is not a known name or address") from error
-        found = [str(where[0]) for *_, where in names]
-    usable = [address for address in dict.fromkeys(found) if _is_free(address, 0)]
+        addresses = [str(where[0]) for *_, where in names]
+    usable = [address for address in dict.fromkeys(addresses) if _is_free(address, 0)]
     if not usable:
         raise UsageError(f"cannot listen on {listen}: {host} is not an address of this machine")
     return usable

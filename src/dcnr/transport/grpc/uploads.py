@@ -312,9 +312,9 @@ class UploadReceiver:
         kept_s = self._limits.interrupted_kept_s if long else self._limits.begun_kept_s
         arriving.expiry = loop.call_later(kept_s, self._forget, name, arriving)
         if long:
-            waiting = [(other, one) for other, one in self._arriving.items() if one.interrupted]
-            for other, one in waiting[: -self._limits.interrupted_most]:
-                self._forget(other, one)
+            waiting = [(other, upload) for other, upload in self._arriving.items() if upload.interrupted]
+            for other, upload in waiting[: -self._limits.interrupted_most]:
+                self._forget(other, upload)
 
     def _forget(self, name: str, arriving: _IncomingObject) -> None:
         """Drop an upload that no call has continued. A complete object is stored first."""

@@ -101,8 +101,8 @@ class ContributorTrust:
             if self.is_untrusted(peer) and (
                 peer in self._unaudited or all(map(self.is_untrusted, passed.get(peer, ())))
             ):
-                found = self._unaudited.setdefault(peer, _Unaudited(first=self._first(peer) or step, since=0))
-                found.since = 0 if peer in passed else found.since or step
+                record = self._unaudited.setdefault(peer, _Unaudited(first=self._first(peer) or step, since=0))
+                record.since = 0 if peer in passed else record.since or step
         if effects.now - self._settled_at > effects.limits.ledger_interval_s:
             self.settle()
 
@@ -131,8 +131,8 @@ class ContributorTrust:
         kept = self._corrections.kept(step)
         later = [each for each in kept if each > step]
         after = 0 if kept[:2] == [0, step] else step
-        here = (found for peer, found in self._unaudited.items() if peer in contributors)
-        return any(after < found.since <= min(later, default=found.since) for found in here)
+        here = (record for peer, record in self._unaudited.items() if peer in contributors)
+        return any(after < record.since <= min(later, default=record.since) for record in here)
 
     # --- what follows ---------------------------------------------------------------------------------------
 
@@ -166,7 +166,7 @@ class ContributorTrust:
     def not_finite(self, step: int) -> bool:
         """Handle a non-finite step that unaudited sums may have caused: recompute the steps since them, and audit every sum. Returns
         ``False`` if there are no such sums."""
-        peers = [peer for peer, found in self._unaudited.items() if found.since]
+        peers = [peer for peer, record in self._unaudited.items() if record.since]
         if not peers or step <= self._all_until:
             return False
         self._all_until = step
@@ -201,6 +201,6 @@ class ContributorTrust:
         """Forget the unaudited steps after the base of a new placement, which are recomputed."""
         base = self._session.state.base.step
         self.settle()
-        self._unaudited = {peer: found for peer, found in self._unaudited.items() if found.first <= base}
-        for found in self._unaudited.values():
-            found.since = found.since if found.since <= base else 0
+        self._unaudited = {peer: record for peer, record in self._unaudited.items() if record.first <= base}
+        for record in self._unaudited.values():
+            record.since = record.since if record.since <= base else 0

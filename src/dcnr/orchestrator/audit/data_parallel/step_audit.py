@@ -129,15 +129,15 @@ class StepAudit:
             raise ProtocolError("it has not signed each measure of the activations")
         return SignedSum(receipt=receipt, signed=written.receipt[0])
 
-    def take(self, found: SignedSum) -> None:
+    def take(self, signed: SignedSum) -> None:
         """Enter an untrusted contributor's sum into the next audit draw."""
-        self._undrawn[found.receipt.microbatches] = found
+        self._undrawn[signed.receipt.microbatches] = signed
 
-    def computed(self, found: SignedSum) -> None:
+    def computed(self, signed: SignedSum) -> None:
         """Record the sum that an auditor has recomputed."""
-        audit = self._audits.get(found.receipt.microbatches)
-        if audit is not None and audit.asked[-1:] == [found.receipt.peer]:
-            audit.found.append(found)
+        audit = self._audits.get(signed.receipt.microbatches)
+        if audit is not None and audit.asked[-1:] == [signed.receipt.peer]:
+            audit.found.append(signed)
 
     def void(self, microbatches: Ranges) -> None:
         """Discard a sum. Its microbatches are recomputed when its audit, if it has one, is over."""

@@ -159,8 +159,8 @@ class Audits:
     # --- an interval ----------------------------------------------------------------------------------------
 
     def _audit_next(self) -> None:
-        if (found := self._intervals.next()) is not None:
-            self._effects.flows.start(self._audit(*found))
+        if (due := self._intervals.next()) is not None:
+            self._effects.flows.start(self._audit(*due))
 
     async def _audit(self, interval: Interval, signed: IntervalReceipts) -> None:
         """Audit the hosts that are drawn, one after another, so that a few PNodes can audit each other."""
@@ -178,7 +178,7 @@ class Audits:
     def _accounts(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[Account, ...]]:
         """Parses and checks the receipts of each host. Hosts whose receipts are invalid are left out."""
         segments = self._context.segments(interval.state)
-        found: dict[PeerId, tuple[Account, ...]] = {}
+        by_peer: dict[PeerId, tuple[Account, ...]] = {}
         for peer, host in interval.hosts.items():
             try:
                 accounts = signed.accounts(peer, host.incarnation, self._effects.verify)
@@ -195,13 +195,13 @@ class Audits:
                 else:
                     self._wrong(interval, self._findings.not_shown(interval, peer))
                 continue
-            found[peer] = tuple(accounts)
+            by_peer[peer] = tuple(accounts)
             interval.checked[peer] = accounts[-1].id
         for number, step in enumerate(interval.steps):
-            if different := contradictions({peer: accounts[number] for peer, accounts in found.items()}):
+            if different := contradictions({peer: accounts[number] for peer, accounts in by_peer.items()}):
                 self._wrong(interval, self._findings.contradiction(interval, step, different))
                 return {}
-        return found
+        return by_peer
 
     def _drawn(
         self,
@@ -238,7 +238,7 @@ class Audits:
     ) -> None:
         """Convicts a host that has reported non-finite numbers although the receipts have only finite ones."""
         whole = accounts.keys() == interval.hosts.keys() and reporter in self._intervals.first_hosts
-        if whole and self._checks.is_finite([found[-1] for found in accounts.values()]):
+        if whole and self._checks.is_finite([each[-1] for each in accounts.values()]):
             interval.results[reporter] = WITHHELD, ()
             reason = f"PNode {reporter[:12]} has reported numbers that are not finite, and has signed others"
             self._wrong(interval, self._findings.proven(interval, reporter, interval.kept.step, reason))
@@ -263,8 +263,8 @@ class Audits:
         else:
             self._auditors.archive.discard(outcomes)
         if result == UNAUDITED and audit.obstacle:
-            if (found := self._findings.undecided(audit, step)) is not None:
-                self._wrong(interval, found)
+            if (fault := self._findings.undecided(audit, step)) is not None:
+                self._wrong(interval, fault)
             else:
                 interval.obstacles[peer] = audit.obstacle
         self._findings.report(interval, peer, result, auditors, outcomes)
@@ -277,9 +277,9 @@ class Audits:
         if result != PASSED:
             self._findings.unproven.setdefault(peer, interval.first)
 
-    def _wrong(self, interval: Interval, found: Wrong) -> None:
+    def _wrong(self, interval: Interval, fault: Wrong) -> None:
         """Notes an interval's first wrong result. It is acted on when the interval is settled, so that the other audits finish."""
-        interval.wrong = interval.wrong or found
+        interval.wrong = interval.wrong or fault
 
     def _settle(self, interval: Interval, signed: IntervalReceipts) -> None:
         """Settles an audited interval: records the work in the ledger, acts on a wrong result, and starts the next interval."""
@@ -306,12 +306,12 @@ class Audits:
             for peer, (_, auditors) in interval.results.items()
             if peer in interval.state.twins and auditors
         }
-        found = []
+        works = []
         for host in interval.hosts:
             lost = self._effects.nodes.is_lost(host, interval.hosts[host].incarnation)
             unaudited = UNAUDITED if host in signed.receipts or lost else WITHHELD
             result, auditors = interval.results.get(host, (unaudited, ()))
-            found.append(self._findings.work(interval, host, host, result, auditors))
+            works.append(self._findings.work(interval, host, host, result, auditors))
             if host in twins:
-                found.append(self._findings.work(interval, host, twins[host], result, (host,)))
-        return found
+                works.append(self._findings.work(interval, host, twins[host], result, (host,)))
+        return works

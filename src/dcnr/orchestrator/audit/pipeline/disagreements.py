@@ -95,11 +95,11 @@ class Disagreements:
 
         wrong, by = await self._verdicts.of_twins(audit, ours, theirs, is_pointless)
         auditors.draws.over(signed, last_receipts(audit.outcomes))
-        found = [ours, theirs, *audit.outcomes]
-        others = tuple(outcome.auditor for outcome in found if outcome.accounts and outcome.auditor != wrong)
+        outcomes = [ours, theirs, *audit.outcomes]
+        others = tuple(outcome.auditor for outcome in outcomes if outcome.accounts and outcome.auditor != wrong)
         if wrong and any(map(auditors.is_trusted, others)):  # Otherwise the others may lie together.
-            self._findings.accuse(audit, wrong, interval.kept.step, signed.receipts[wrong], found)
-            self._findings.report(interval, wrong, FAILED, others, found[1:])
+            self._findings.accuse(audit, wrong, interval.kept.step, signed.receipts[wrong], outcomes)
+            self._findings.report(interval, wrong, FAILED, others, outcomes[1:])
             auditors.settle([self._findings.work(interval, host, wrong, FAILED, others)])
         else:
             auditors.archive.discard(audit.outcomes)
@@ -122,9 +122,9 @@ class Disagreements:
         # The others cannot be blamed: see :meth:`Findings.blame`.
         paired = {peer: state.twins[peer].peer for peer in senders if peer in state.twins}
         for sender, its_twin in paired.items():
-            wanted = [peer for peer in (sender, its_twin) if peer not in self._findings.wrong]
-            here = [peer for peer in wanted if self._intervals.has_signed(interval, peer)]
-            if here != wanted and not is_last:
+            needed = [peer for peer in (sender, its_twin) if peer not in self._findings.wrong]
+            here = [peer for peer in needed if self._intervals.has_signed(interval, peer)]
+            if here != needed and not is_last:
                 return None
             outcomes = []
             for peer in here:
@@ -175,8 +175,8 @@ class Disagreements:
         """Separates a host and its twin and rolls back, because nobody can say which of the two is wrong."""
         self._findings.part(host, twin)
         reason = f"PNodes {host[:12]} and {twin[:12]} disagree, and {why}"
-        found = Wrong(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)
-        self._session.wrong(found)
+        fault = Wrong(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)
+        self._session.wrong(fault)
         return RETURNS
 
 

@@ -328,4 +328,4 @@ class Intervals:
 
 
 def _of_step(receipts: Mapping[PeerId, Mapping[int, m.Signed]], step: int) -> dict[PeerId, m.Signed]:
-    return {peer: found[step] for peer, found in receipts.items() if step in found}
+    return {peer: by_step[step] for peer, by_step in receipts.items() if step in by_step}

@@ -31,7 +31,7 @@ class ReceiptChecks:
 
     def done(self, step: int, losses: Mapping[VNodeId, tuple[float, ...]]) -> None:
         """Records the reported microbatch losses of a finished step. Receipts must contain them."""
-        self._losses[step] = {cost: tuple(loss.hex() for loss in found) for cost, found in losses.items()}
+        self._losses[step] = {cost: tuple(loss.hex() for loss in values) for cost, values in losses.items()}
 
     def forget(self, until: int = 0, after: float = inf) -> None:
         """Drops what is recorded of the steps up to ``until``, which are settled, and after ``after``, which are rolled back."""
@@ -59,14 +59,14 @@ class ReceiptChecks:
                     raise ProtocolError(f"the receipt for step {account.step} lacks tensors")
             if account.states.keys() != updated or account.constant.keys() != states - updated:
                 raise ProtocolError(f"the receipt for step {account.step} lacks states")
-            if account.losses.keys() != costs or any(len(found) != microbatches for found in account.losses.values()):
+            if account.losses.keys() != costs or any(len(values) != microbatches for values in account.losses.values()):
                 raise ProtocolError(f"the receipt for step {account.step} lacks losses")
 
     def check_reports(self, peer: PeerId, accounts: Sequence[Account]) -> None:
         """Raises :class:`ProtocolError` if a host has signed other losses or norms than it had reported."""
         for account in accounts:
             losses = self._losses.get(account.step, account.losses)
-            if any(losses[cost] != found for cost, found in account.losses.items()):
+            if any(losses[cost] != values for cost, values in account.losses.items()):
                 raise ProtocolError(f"PNode {peer} has reported other losses in step {account.step}")
             _, norms = self._closed.get(account.step, (1.0, {}))
             if norms and account.squares != {v: norms[v] for v in account.states if isfinite(norms[v])}:
@@ -74,7 +74,7 @@ class ReceiptChecks:
 
     def is_finite(self, accounts: Collection[Account]) -> bool:
         """Whether all hosts together have signed finite numbers for a step."""
-        losses = {cost: found for account in accounts for cost, found in account.losses.items()}
+        losses = {cost: values for account in accounts for cost, values in account.losses.items()}
         costs = self._network.definition.costs
         total = step_loss([list(map(float.fromhex, losses[c.node_id])) for c in costs], [c.weight for c in costs])
         return isfinite(total) and not any(account.not_finite for account in accounts)

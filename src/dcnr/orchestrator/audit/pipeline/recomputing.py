@@ -224,8 +224,8 @@ class Recomputation:
         verify = self._effects.verify
         expected = audit.accounts[len(self._accounts)]
         whose = account.session, account.peer, account.audit, account.instance, account.step
-        wanted = expected.session, self.auditor, self.id, expected.instance, expected.step
-        if whose != wanted or not may_have(self.auditor, receipt.key) or not is_signed(receipt, RECEIPT, verify):
+        ours = expected.session, self.auditor, self.id, expected.instance, expected.step
+        if whose != ours or not may_have(self.auditor, receipt.key) or not is_signed(receipt, RECEIPT, verify):
             self.lost("the auditor has given an invalid receipt")
             return
         self._accounts.append(account)
@@ -260,7 +260,7 @@ class Recomputation:
 
     def _entered(self, account: Account) -> set[Sha256]:
         """Hashes of all inputs of a step that the auditor stores as evidence."""
-        entered = {sha256 for found in (account.received, account.rows) for s in found.values() for sha256 in s}
+        entered = {sha256 for hashes in (account.received, account.rows) for s in hashes.values() for sha256 in s}
         if account.step == 1:
             return entered
         if len(self._accounts) > 1:

@@ -31,7 +31,7 @@ def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerI
     """
     waiting = sorted(problem.candidates, key=lambda c: (c.numeric_class, -c.gflops, c.peer))
     pairs: dict[PeerId, PeerId] = {}
-    found = []
+    usable = []
     known = {c.peer: c for c in waiting}
     chosen = [(known[p], known[twin]) for p, twin in now.items() if p in known and twin in known]
     taken, hosts = {c.peer for pair in chosen for c in pair}, {*problem.current.values()}
@@ -51,22 +51,22 @@ def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerI
         if twin is not None:
             taken.add(twin.peer)
             chosen.append((first, twin))
-    for one, twin in chosen:
-        pairs[one.peer] = twin.peer
-        found.append(
+    for host, twin in chosen:
+        pairs[host.peer] = twin.peer
+        usable.append(
             replace(
-                one,
-                gflops=min(one.gflops, twin.gflops),
-                memory_bytes=min(one.memory_bytes, twin.memory_bytes),
-                node_types=one.node_types & twin.node_types,
-                features=one.features & twin.features
-                if one.features is not None and twin.features is not None
+                host,
+                gflops=min(host.gflops, twin.gflops),
+                memory_bytes=min(host.memory_bytes, twin.memory_bytes),
+                node_types=host.node_types & twin.node_types,
+                features=host.features & twin.features
+                if host.features is not None and twin.features is not None
                 else None,
             )
         )
     return replace(
         problem,
-        candidates=tuple(sorted(found, key=lambda c: c.peer)),
+        candidates=tuple(sorted(usable, key=lambda c: c.peer)),
         twins=pairs,
         unpaired=0 if pairs else len(problem.candidates),
     )
@@ -155,13 +155,13 @@ class Twins:
             if not self._replacing.isdisjoint((host, self.pairs[host].peer)):
                 return
             step = self._agreed.get(host, 0) + 1
-            found = self._accounts.get((host, step), {})
-            if len(found) < 2:
-                if found and host not in self._waits:
+            accounts = self._accounts.get((host, step), {})
+            if len(accounts) < 2:
+                if accounts and host not in self._waits:
                     self._waits.add(host)
                     self._flows.start(self._wait(host, step))
                 return
-            one, other = found.values()
+            one, other = accounts.values()
             if one.result != other.result:
                 self._deciding = True
                 self._effects.flows.start(self._decide(host, self.pairs[host].peer, step))

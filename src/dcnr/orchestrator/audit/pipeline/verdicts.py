@@ -94,12 +94,12 @@ class Verdicts:
         while await self._auditors.ask(
             audit, self._query(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
         ):
-            found = audit.outcomes[-1]
+            third = audit.outcomes[-1]
             if is_pointless():
                 break
             for right, wrong in ((host, twin), (twin, host)):
-                if found.accounts and not first_difference(right.accounts, found.accounts):
-                    return wrong.auditor, found.auditor
+                if third.accounts and not first_difference(right.accounts, third.accounts):
+                    return wrong.auditor, third.auditor
         return PeerId(""), PeerId("")
 
     def _query(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> AuditorQuery:
@@ -137,12 +137,12 @@ class Verdicts:
         segments = self._context.segments(interval.state)
         ends = {(edge, Direction.FORWARD): segment.host for segment in segments for edge in segment.in_edges}
         ends |= {(edge, Direction.BACKWARD): segment.host for segment in segments for edge in segment.out_edges}
-        found = {}
+        receivers = {}
         for segment in (segment for segment in segments if segment.host == peer):
             sent = [(edge, Direction.FORWARD) for edge in segment.out_edges]
             sent += [(edge, Direction.BACKWARD) for edge in segment.grads_out]
             for way in sent:
                 limit = partial(tolerance, self._context.network, segment, way[1])
                 if ends[way] != peer and isfinite(limit(1.0)):
-                    found[way] = TensorReceiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
-        return found
+                    receivers[way] = TensorReceiver(host=interval.hosts[PeerId(ends[way])], tolerance=limit)
+        return receivers
