@@ -12,7 +12,7 @@ import pytest
 import dcnr
 from dcnr.client import forward
 from dcnr.client.connect import AsyncClient
-from dcnr.client.forward import Batches, Outputs
+from dcnr.client.forward import ForwardInputs, Outputs
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import InvalidData, NoCapacity, ProtocolError, UsageError
 from dcnr.model.graph import Definition
@@ -38,7 +38,7 @@ def given(rows: int = 5, length: int = 6) -> dict[str, np.ndarray[Any, Any]]:
     }
 
 
-def check(changed: dict[str, Any]) -> Batches:
+def check(changed: dict[str, Any]) -> ForwardInputs:
     return forward.check(two_inputs(), {**given(), **changed}, LIMITS)
 
 

@@ -44,7 +44,7 @@ async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
 @pytest.mark.timeout(300)
 async def test_strangers_are_audited_and_a_liar_is_convicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
-    with LocalNetwork(tmp_path / "network", 3, 1, community=True, strangers={1: "", 2: ""}) as local:
+    with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: ""}) as local:
         trusted, honest, liar = (child.peer for child in local.pnodes)
         async with dcnr.AsyncClient(local.address) as net:
             for peer in (trusted, liar):

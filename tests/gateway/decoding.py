@@ -35,7 +35,7 @@ class Computed(Model):
         self.decoder = Decoder(rewritten(analyse(read.definition), SERVING), weights, precision="float32")
         self.context = self.decoder.context
 
-    async def answer(
+    async def stream(
         self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
     ) -> AsyncGenerator[Piece]:
         top, size = settings["logprobs"], tokenizer().vocab

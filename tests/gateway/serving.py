@@ -84,7 +84,7 @@ class Model:
         text = "".join(f"{one['role']}: {one['content']}\n" for one in messages)
         return Prompt(tokens=tuple(self.tokenizer.encode(text)), stop=PLAIN_STOPS)
 
-    async def answer(
+    async def stream(
         self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
     ) -> AsyncGenerator[Piece]:
         self.asked.append({"prompt": tuple(prompt), "max_tokens": max_tokens, "sampling": sampling, "seed": seed})

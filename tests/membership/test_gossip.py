@@ -13,7 +13,7 @@ from dcnr.devtools.sim.membership import InviteAddresses, founded
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Emit, Instant, LinkDown, LinkUp, Received, Send
 from dcnr.membership.community import Community
-from dcnr.membership.discovery import Candidate, PeerSource, remembered_bytes
+from dcnr.membership.discovery import DialTarget, PeerSource, remembered_bytes
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.protocol import messages as m
@@ -309,7 +309,7 @@ def test_a_new_orchestrator_is_told_to_everybody_at_once() -> None:
 
 
 def test_sources_are_tried_until_there_is_a_link() -> None:
-    remembered = remembered_bytes([Candidate(peer=SECOND.id, role="pnode", addresses=("192.0.2.2:1",))])
+    remembered = remembered_bytes([DialTarget(peer=SECOND.id, role="pnode", addresses=("192.0.2.2:1",))])
     pnode = Talk(PNODE, sources=(InviteAddresses(["192.0.2.1:1"]),), remembered=remembered)
     expected = {Dial(peer=PeerId(""), addresses=("192.0.2.1:1",)), Dial(peer=SECOND.id, addresses=("192.0.2.2:1",))}
     assert {e for e in pnode.taken() if isinstance(e, Dial)} == expected

@@ -62,8 +62,8 @@ class Office:
 
     def audit(self, auditor: str, of: str = "audited") -> Running:
         audited: Any = SimpleNamespace(host=SimpleNamespace(peer=PeerId(of)), across=None)
-        opens: Any = None
-        self.auditors.recompute(audited, PeerId(auditor), opens).ask(lambda outcome: None)
+        microbatches: Any = None
+        self.auditors.recompute(audited, PeerId(auditor), microbatches).ask(lambda outcome: None)
         running: Any = next(r for r in self.auditors._running.values() if r.auditor == auditor)
         return running
 
@@ -164,7 +164,7 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         return False
 
     auditors = SimpleNamespace(is_proven=lambda peer: True, is_trusted=lambda peer: False, ask=ask)
-    context: Any = SimpleNamespace(auditors=auditors, id="s", opens=None)
+    context: Any = SimpleNamespace(auditors=auditors, id="s", microbatches=None)
     spot = SimpleNamespace(peer="audited", numeric_class="one")
     audit: Any = SimpleNamespace(
         interval=SimpleNamespace(state=SimpleNamespace(placement={"vnode": spot})),

@@ -41,9 +41,9 @@ class Clock:
             host=SimpleNamespace(peer=PeerId("audited")),
             took_s=30.0,
         )
-        opens: Any = SimpleNamespace(messages=lambda state, step, microbatch: {})
+        feed: Any = SimpleNamespace(messages=lambda state, step, microbatch: {})
         self.recomputation = WithoutTicket(
-            effects=self.effects, audit=audit, auditor=PeerId("auditor"), opens=opens, then=self.outcomes.append
+            effects=self.effects, audit=audit, auditor=PeerId("auditor"), feed=feed, then=self.outcomes.append
         )
         self.named: Any = {"session": self.recomputation.id, "instance": Instance(2)}
         self.recomputation.report(

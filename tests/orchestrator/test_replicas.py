@@ -684,7 +684,7 @@ def test_a_pnode_with_a_slow_line_does_not_answer() -> None:
     bench = Bench()
     slow, far = bench.join("slow line", 9.0), bench.join("far", 8.0)
     bench.join("near", 7.0)
-    bench.effects.nodes[slow].lines = line("o", 0.01, bytes_per_s=1_000.0)
+    bench.effects.nodes[slow].links = line("o", 0.01, bytes_per_s=1_000.0)
     bench.effects.nodes[far].latency_s = 0.4
     bench.follow()
     assert bench.serving() == ["near"]
@@ -697,7 +697,7 @@ def test_a_model_is_split_between_pnodes_that_are_near_each_other() -> None:
     for name in "abcd":
         peer = bench.join(name, memory_bytes=whole.fixed + whole.least - 1)
         bench.effects.nodes[peer].latency_s = 0.05
-    bench.effects.nodes[PeerId("b")].lines = line("d", 0.001)
+    bench.effects.nodes[PeerId("b")].links = line("d", 0.001)
     bench.follow()
     assert bench.serving() == ["b", "d"]
 

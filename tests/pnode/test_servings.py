@@ -10,7 +10,7 @@ from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Served, StopServing
 from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt, mlp
-from dcnr.pnode.activity import answering, sentence
+from dcnr.pnode.activity import describe_replica, sentence
 from dcnr.protocol import messages as m
 from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab
 
@@ -48,7 +48,7 @@ def test_a_model_is_loaded_served_and_ended(lab):
     assert lab.heartbeat().memory_free_bytes == (1 << 30) - reserved
     lab.do(READY)
     assert sentence(lab.machine.activity(), None, "") == "ready for inference requests to 'tiny' (29 tokens/s)"
-    assert answering(replace(states(lab)["one"], open=1)) == "serving inference requests to 'tiny' (29 tokens/s)"
+    assert describe_replica(replace(states(lab)["one"], open=1)) == "serving inference requests to 'tiny' (29 tokens/s)"
     lab.wait(50)
     lab.deliver(replace(MODEL, token="second"))
     assert lab.take(Permit)[-1].tokens == ("first", "second")

@@ -149,7 +149,7 @@ def test_states_of_an_earlier_placement_stay_until_newer_ones_are_complete() -> 
     after.snapshots.abandoned(7)
     (discard,) = after.take(Discard)
     assert set(discard.keep) == {Sha256("of another host now"), name(A, 5), name(B, 5), name(FIXED, 5)}
-    after.snapshots.marked(8)
+    after.snapshots.peer_snapshot_complete(8)
     (discard,) = after.take(Discard)
     assert Sha256("of another host now") in discard.keep, "the newest commit, or base, is kept"
     after.snapshots.committed(9)
@@ -361,16 +361,16 @@ def of(step: int, *vnodes: VNodeId) -> set[Sha256]:
 def test_commits_and_marks_discard_what_is_older_than_both() -> None:
     bench = Bench(fixed=False)
     keep_all(bench, 1, guard=True)
-    bench.snapshots.marked(1)
+    bench.snapshots.peer_snapshot_complete(1)
     assert bench.discarded() == of(0) | of(1)  # What the placement began with, and the newest mark.
     keep_all(bench, 2, guard=False)
     bench.snapshots.committed(2)
     assert bench.discarded() == of(2)
     keep_all(bench, 3, guard=True)
-    bench.snapshots.marked(3)
+    bench.snapshots.peer_snapshot_complete(3)
     assert bench.discarded() == of(2) | of(3)
     keep_all(bench, 5, guard=True)
-    bench.snapshots.marked(5)
+    bench.snapshots.peer_snapshot_complete(5)
     assert bench.discarded() == of(2) | of(5)
     keep_all(bench, 6, guard=False)
     bench.snapshots.committed(6)
@@ -383,7 +383,7 @@ def test_a_snapshot_in_progress_is_not_discarded() -> None:
     bench.update(1, A, B)
     uploads = bench.write()  # The store takes its time.
     keep_all(bench, 2, guard=True)
-    bench.snapshots.marked(2)
+    bench.snapshots.peer_snapshot_complete(2)
     assert bench.discarded() == of(0) | of(1) | of(2)
     for upload in uploads:
         bench.snapshots.uploaded(upload.id)
@@ -395,7 +395,7 @@ def test_a_snapshot_in_progress_is_not_discarded() -> None:
 def test_nothing_is_discarded_while_something_is_written() -> None:
     """It has no name yet that could be left out."""
     bench, writing = two_at_once()
-    bench.snapshots.marked(1)
+    bench.snapshots.peer_snapshot_complete(1)
     assert not bench.take(Discard)
     for effect in writing:
         bench.keep(effect)
@@ -410,7 +410,7 @@ def test_an_abandoned_snapshot_goes_with_the_next_discard() -> None:
     bench.snapshots.abandoned(1)
     assert not bench.snapshots.stored
     keep_all(bench, 2, guard=True)
-    bench.snapshots.marked(2)
+    bench.snapshots.peer_snapshot_complete(2)
     assert bench.discarded() == of(0) | of(2)
 
 
@@ -539,7 +539,7 @@ class Play(RuleBasedStateMachine):
         snapshots = self.bench.snapshots
         step = next(s for s, found in snapshots.stored.items() if len(found) == 2)
         names = {x.sha256 for x in snapshots.stored[step].values()}
-        (snapshots.committed if committed else snapshots.marked)(step)
+        (snapshots.committed if committed else snapshots.peer_snapshot_complete)(step)
         self.newest = max(self.newest, step)
         for effect in self.bench.take(Discard):
             assert step < self.newest or names <= set(effect.keep)

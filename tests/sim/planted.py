@@ -533,7 +533,7 @@ PLANTED = (
     _bug(
         "a session waits for the PNode that has failed twice",
         "dcnr.orchestrator.session.failures",
-        "session.effects.flows.start(self._go_on_without(host, step, vnode, reason))",
+        "session.effects.flows.start(self._place_elsewhere(host, step, vnode, reason))",
         "self._placing.roll_back()",
         "LiveAndCalm",
         occasion=o.failing_host_is_needed,

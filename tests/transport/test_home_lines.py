@@ -118,7 +118,7 @@ async def test_a_silent_reader_gets_one_window_and_stops_no_other_one() -> None:
     uplink, reader = Uplink(limits), Silent(services_pb2.GetObject(key="k"))  # type: ignore[arg-type]
     serving = asyncio.create_task(serve_read(Holding(), limits, uplink, None, reader))
     await full.wait()
-    assert not uplink.line.has_room()
+    assert not uplink.state.has_room()
     await ConnectionWindow(limits, uplink).begin(1, last=False)
     reader.ended.set()
     await serving

@@ -68,7 +68,7 @@ async def test_a_tensor_crosses_a_slow_line_and_heartbeats_pass_it(slow: str) ->
         for number in range(10):
             a.hub.send(b.id, beat(number))
             await b.events.count("received", number + 1)
-            line = a.hub._links[b.id].line
+            line = a.hub._links[b.id].state
             assert line.window_bytes < MEGABIT
         assert all(isinstance(message, Heartbeat) for message in b.events.messages())
         await b.events.count("received", 11)
@@ -79,7 +79,7 @@ async def test_a_tensor_crosses_a_slow_line_and_heartbeats_pass_it(slow: str) ->
 async def test_heartbeats_tell_how_long_a_round_trip_takes(slow: str) -> None:
     async with Peer("a", limits=QUICK, http_proxy=f"http://a@{slow}") as a, Peer("b", limits=QUICK) as b:
         await a.linked(b)
-        line = a.hub._links[b.id].line
+        line = a.hub._links[b.id].state
         await asyncio.to_thread(until, lambda: line.round_trip_s)
         a.hub.send(b.id, beat(1))
         a.hub.send(b.id, beat(20))
@@ -254,8 +254,8 @@ async def test_a_peer_that_says_nothing_of_signs_of_life_is_not_given_up_for_sil
         await (b.linked(a) if old_dials else a.linked(b))
         # Another link is given up meanwhile, which takes as long as this one would have had.
         await a.linked(c)
-        a.hub._links[c.id].line.peer_acks = True
-        c.hub._links[a.id].line.peer_acks = False
+        a.hub._links[c.id].state.peer_acks = True
+        c.hub._links[a.id].state.peer_acks = False
         await a.events.count("down", 1)
         value = noise(3 << 20)
         large = Leave(reason="x" * (2 << 20))

@@ -58,7 +58,7 @@ def nodes(
     from dcnr.cli.trust import is_operator
     from dcnr.membership.names import Names, name_of
     from dcnr.membership.reachability import in_words
-    from dcnr.pnode.activity import answering
+    from dcnr.pnode.activity import describe_replica
 
     with open_client(network) as net:
         if credit:
@@ -157,7 +157,7 @@ def nodes(
         if group := group_of(info):
             remark(f"PNode {info.descriptor.peer} is {group}")
         for serving in info.servings:
-            remark(f"PNode {info.descriptor.peer} is {answering(serving)}")
+            remark(f"PNode {info.descriptor.peer} is {describe_replica(serving)}")
         for part in info.contributions:
             if not part.computes:
                 remark(

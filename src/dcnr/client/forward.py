@@ -34,7 +34,7 @@ class Outputs(dict[str, Array]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Batches:
+class ForwardInputs:
     """The validated inputs of a forward pass, ready to be cut into batches."""
 
     tensors: Mapping[str, Array]
@@ -62,7 +62,7 @@ def needed(definition: Definition) -> dict[str, InputSpec]:
     return {entry.name: entry for entry in definition.inputs if entry.node_id in upstream}
 
 
-def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> Batches:
+def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> ForwardInputs:
     """Check ``given`` (input name to array [rows, ...]) against a model. A sequence may be shorter than declared, and rows get the
     shape of the input where :func:`~dcnr.session.columns.converts` allows that, as in training.
 
@@ -110,7 +110,7 @@ def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> B
     if result_bytes > limits.forward_row_bytes:
         raise InvalidData(f"a row has {result_bytes} bytes of outputs, at most {limits.forward_row_bytes} are possible")
     batch = min(rows, limits.forward_input_bytes // row_bytes, max(1, limits.forward_output_bytes // result_bytes))
-    return Batches(tensors=tensors, outputs=outputs, rows=rows, batch=batch)
+    return ForwardInputs(tensors=tensors, outputs=outputs, rows=rows, batch=batch)
 
 
 def _array(given: Any) -> Array | str:
@@ -158,7 +158,7 @@ def _outputs(definition: Definition, tensors: Mapping[str, Array]) -> dict[str, 
     return {o.name: shorter.vnodes[o.node_id].outputs[o.slot_id] for o in shorter.results}
 
 
-async def run(client: Requests, target: str, batches: Batches) -> Outputs:
+async def run(client: Requests, target: str, batches: ForwardInputs) -> Outputs:
     """Runs a forward pass batch by batch and joins the outputs. The batch size is halved whenever memory does not suffice."""
     parts: dict[str, list[Array]] = {name: [] for name in batches.outputs}
     outputs = Outputs()

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-from dcnr.client.replicas import Model, OrchestratorClient, ReplicaTracker
+from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
 from dcnr.inference.outputs import TokenChunk
@@ -47,7 +47,7 @@ async def choose_generator(answers: Answers, *, tokens: int | None = None, train
     return None if tokens is not None and (tokens > model.context or answers.reason) else model
 
 
-async def uncached_tokens(client: OrchestratorClient, request: m.Generate) -> AsyncGenerator[int]:
+async def uncached_tokens(client: InferenceRequests, request: m.Generate) -> AsyncGenerator[int]:
     """Generates without a KV cache, through the orchestrator (:mod:`dcnr.orchestrator.inference.uncached_generation`)."""
     async with aclosing(client.stream(request)) as replies:
         async for reply in replies:
@@ -70,7 +70,7 @@ class _Backoff:
 class Answers:
     """Streams completions from the replicas of one model. Use it as an asynchronous context manager; while idle, it costs nothing."""
 
-    def __init__(self, client: OrchestratorClient, target: str, precision: str = "") -> None:
+    def __init__(self, client: InferenceRequests, target: str, precision: str = "") -> None:
         """``target``: a release, ``current``, a session or a model. ``precision``: of the weights, ``fp16`` or ``float32``."""
         self._client, self._target = client, target
         self._replicas = ReplicaTracker(client, target, precision)
@@ -354,18 +354,18 @@ class _Completion:
             return STOP
         return LENGTH if len(self.given) >= self.request.max_tokens > 0 else ""
 
-    def append(self, answered: m.Answered) -> TokenChunk:
+    def append(self, part: m.Answered) -> TokenChunk:
         """Records a replica's chunk, and returns it without the prompt logprobs that an earlier replica has sent."""
-        if answered.tokens or answered.prompt_logprobs:
+        if part.tokens or part.prompt_logprobs:
             self.attempts = 0
-        self.given += answered.tokens
-        self.finish = answered.finish
+        self.given += part.tokens
+        self.finish = part.finish
         first, last = self.scored - self._scored_by_replica, len(self.request.prompt) - 1 - self._scored_by_replica
-        scores = answered.prompt_logprobs[max(first, 0) : max(last, 0)]
-        self._scored_by_replica += len(answered.prompt_logprobs)
+        scores = part.prompt_logprobs[max(first, 0) : max(last, 0)]
+        self._scored_by_replica += len(part.prompt_logprobs)
         self.scored += len(scores)
-        chunk = replace(self.origin, tokens=answered.tokens, logprobs=answered.logprobs, prompt_logprobs=scores)
-        return replace(chunk, finish=answered.finish, cached=answered.cached)
+        chunk = replace(self.origin, tokens=part.tokens, logprobs=part.logprobs, prompt_logprobs=scores)
+        return replace(chunk, finish=part.finish, cached=part.cached)
 
 
 class _FailoverQueue:

@@ -70,7 +70,7 @@ class DataCalls(Protocol):
         """Read rows of a dataset: column to array of shape [rows, ...]."""
         ...
 
-    def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
+    def answer(self, addresses: Sequence[str], request: Ask) -> AsyncGenerator[Answered]:
         """Streams a PNode's response to an inference request. Raises its refusal, or :class:`~dcnr.errors.Unreachable` if it is silent."""
         ...
 

@@ -19,7 +19,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.release import Release
 
 
-class OrchestratorClient(Protocol):
+class InferenceRequests(Protocol):
     """The part of :class:`~dcnr.client.requests.Requests` that inference needs."""
 
     limits: Limits
@@ -54,7 +54,7 @@ class Model:
 class ReplicaTracker:
     """Subscribes to the replicas of one model while the client uses them."""
 
-    def __init__(self, client: OrchestratorClient, target: str, precision: str) -> None:
+    def __init__(self, client: InferenceRequests, target: str, precision: str) -> None:
         self.ready: tuple[m.Replica, ...] = ()
         """The replicas that accept requests now."""
         self.distrusted: frozenset[PeerId] = frozenset()

@@ -14,11 +14,11 @@ from dcnr.gateway import chat_completions, completions, dashboard, models, monit
 from dcnr.gateway.errors import refuse
 from dcnr.gateway.generation import Gateway
 from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
-from dcnr.gateway.ports import Network, NetworkState
+from dcnr.gateway.ports import ModelRegistry, NetworkState
 
 
 def application(
-    network: Network, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
+    network: ModelRegistry, access: Access, limits: Limits = LIMITS, watched: NetworkState | None = None
 ) -> Starlette:
     """Builds the gateway's application: the API and, with ``watched``, the dashboard."""
     routes = [*models.ROUTES, *chat_completions.ROUTES, *completions.ROUTES, *tokenization.ROUTES, *monitoring.ROUTES]

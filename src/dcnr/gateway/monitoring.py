@@ -24,7 +24,7 @@ class Metrics:
         self.open = Gauge("dcnr_http_requests_open", "Requests that are being answered.", registry=self.registry)
         self.prompt_tokens = counter("dcnr_prompt_tokens", "Tokens of prompts.")
         self.cached_tokens = counter("dcnr_prompt_tokens_cached", "Prompt tokens found in the prefix cache.")
-        self.answer_tokens = counter("dcnr_answer_tokens", "Tokens of completions.")
+        self.completion_tokens = counter("dcnr_answer_tokens", "Tokens of completions.")
         self.first_token_s = Histogram(
             "dcnr_first_token_seconds",
             "Time from a request to its first token.",

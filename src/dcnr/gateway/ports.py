@@ -31,7 +31,7 @@ class Prompt:
     """Whether the completion continues the last message instead of beginning a new one."""
 
 
-class Model(Protocol):
+class LanguageModel(Protocol):
     """A language model with its current weights."""
 
     @property
@@ -72,7 +72,7 @@ class Model(Protocol):
         :class:`~dcnr.errors.UsageError`."""
         ...
 
-    def answer(
+    def stream(
         self,
         prompt: Sequence[int],
         *,
@@ -116,11 +116,11 @@ class NetworkState(LiveState, Protocol):
     async def samples(self, dataset: str) -> Mapping[str, Any]: ...
 
 
-class Network(Protocol):
+class ModelRegistry(Protocol):
     async def models(self) -> Sequence[Listed]:
         """Lists all model names. Prefixes of ids work too, but are not listed."""
         ...
 
-    async def model(self, name: str) -> Model:
+    async def model(self, name: str) -> LanguageModel:
         """Resolves a model name. Raises :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
         ...

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from dcnr.gateway.ports import Model
+from dcnr.gateway.ports import LanguageModel
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.protocol.inference import LENGTH, STOP, Sampling, TokenLogprobs
 
@@ -80,7 +80,7 @@ class TextChunk:
         )
 
 
-async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[TextChunk]:
+async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Requests one completion, and detokenizes it while it arrives."""
     if params.max_tokens == 0 and not params.prompt_logprobs:
         yield TextChunk(finish=LENGTH)
@@ -95,7 +95,7 @@ async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[Tex
         include_stop=params.include_stop,
         skip_special=params.skip_special,
     )
-    chunks = model.answer(
+    chunks = model.stream(
         params.prompt,
         max_tokens=params.max_tokens,
         sampling=params.sampling,
@@ -129,7 +129,7 @@ async def complete(model: Model, params: CompletionParams) -> AsyncGenerator[Tex
                 tokens=count,
                 cached=chunk.cached,
                 fingerprint=chunk.fingerprint,
-                untrusted=frozenset({chunk.stranger} - {""}),
+                untrusted=frozenset({chunk.untrusted_peer} - {""}),
             )
             if text.stopped:
                 return

@@ -18,7 +18,7 @@ from dcnr.gateway.middleware import Access
 from dcnr.gateway.ports import LiveState
 
 
-class Machine(LiveState, Protocol):
+class VolunteerPNode(LiveState, Protocol):
     """The PNode that a volunteer's dashboard shows and controls. Both methods may raise :class:`~dcnr.errors.DCNRError`."""
 
     async def pause(self, on: bool) -> None: ...
@@ -26,7 +26,7 @@ class Machine(LiveState, Protocol):
     def offer(self, memory_bytes: int, threads: int) -> None: ...
 
 
-def application(machine: Machine) -> Starlette:
+def application(machine: VolunteerPNode) -> Starlette:
     async def change(request: Request) -> Response:
         # Pages of other servers on this machine can send forms here, but no JSON.
         if request.headers.get("content-type", "").partition(";")[0] != "application/json":

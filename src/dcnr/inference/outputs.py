@@ -20,6 +20,6 @@ class TokenChunk(Answered):
     """Whether that PNode is trusted, that is, certified by an operator. A share of the responses of others is audited."""
 
     @property
-    def stranger(self) -> str:
+    def untrusted_peer(self) -> str:
         """The PNode's id if it is untrusted, else ''."""
         return "" if self.certified else self.peer

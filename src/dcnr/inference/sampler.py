@@ -47,13 +47,13 @@ class Sampler:
     def __post_init__(self) -> None:
         penalties = self.repetition_penalty, self.presence_penalty, self.frequency_penalty
         self.penalised = penalties != (1, 0, 0) or bool(self.suppressed)
-        self._text, self._answer = {*self.prompt, *self.answer}, Counter(self.answer)
+        self._text, self._completion = {*self.prompt, *self.answer}, Counter(self.answer)
 
     def add(self, token: int) -> None:
         """Records the completion's next token, for the penalties."""
         if self.penalised:
             self._text.add(token)
-            self._answer[token] += 1
+            self._completion[token] += 1
 
     def penalise(self, logits: Tensor) -> Tensor:
         """Returns a copy of ``logits`` [vocabulary] with penalties and suppressed tokens applied."""
@@ -62,8 +62,8 @@ class Sampler:
             seen = torch.tensor(sorted(token for token in self._text if token < len(logits)))
             scores = logits[seen]
             logits[seen] = torch.where(scores > 0, scores / self.repetition_penalty, scores * self.repetition_penalty)
-        if (self.presence_penalty or self.frequency_penalty) and self._answer:
-            counts = {token: count for token, count in self._answer.items() if token < len(logits)}
+        if (self.presence_penalty or self.frequency_penalty) and self._completion:
+            counts = {token: count for token, count in self._completion.items() if token < len(logits)}
             less = torch.tensor([self.presence_penalty + self.frequency_penalty * count for count in counts.values()])
             logits[torch.tensor(list(counts))] -= less
         suppressed = [token for token in set(self.suppressed) if 0 <= token < len(logits)]

@@ -10,7 +10,7 @@ from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Close, Dial, Effect, Instant, LinkUp, Send
 from dcnr.membership.community import ORCHESTRATOR
-from dcnr.membership.discovery import Candidate
+from dcnr.membership.discovery import DialTarget
 from dcnr.membership.rate_limit import TokenBucket
 from dcnr.membership.reachability import host_of
 from dcnr.membership.rng import SeededRandom
@@ -133,7 +133,7 @@ class Contacts(dict[PeerId, Contact]):
         attempts = self._attempts.get(peer)
         return peer not in self and (attempts is None or attempts.next_at <= now)
 
-    def dial(self, now: Instant, candidate: Candidate) -> bool:
+    def dial(self, now: Instant, candidate: DialTarget) -> bool:
         """Try to open a link, after a pause that grows with the number of attempts. Returns whether it is tried."""
         # A PNode registers at an orchestrator first, which its driver does if the peer is not named.
         registers = candidate.role == ORCHESTRATOR and not self._orchestrates

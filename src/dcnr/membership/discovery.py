@@ -20,7 +20,7 @@ REMEMBERED_MOST = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Candidate:
+class DialTarget:
     """A peer to dial; without ``peer``, whichever orchestrator answers."""
 
     peer: PeerId = PeerId("")
@@ -31,18 +31,18 @@ class Candidate:
 class PeerSource(Protocol):
     """A source of peers to dial. It is polled as long as the community is out of reach."""
 
-    def candidates(self) -> Sequence[Candidate]: ...
+    def candidates(self) -> Sequence[DialTarget]: ...
 
 
 class RememberedPeers:
     """The peers that were known before the last restart, read from :data:`REMEMBERED`. Damaged data counts as none."""
 
     def __init__(self, data: bytes | None) -> None:
-        self._candidates: tuple[Candidate, ...] = ()
+        self._candidates: tuple[DialTarget, ...] = ()
         try:
             entries = json.loads(data or b"[]")
             self._candidates = tuple(
-                Candidate(
+                DialTarget(
                     peer=PeerId(str(entry["peer"])),
                     role=str(entry["role"]),
                     addresses=tuple(map(str, entry["addresses"])),
@@ -52,9 +52,9 @@ class RememberedPeers:
         except (ValueError, TypeError, KeyError, RecursionError):
             return
 
-    def candidates(self) -> Sequence[Candidate]:
+    def candidates(self) -> Sequence[DialTarget]:
         return self._candidates
 
 
-def remembered_bytes(candidates: Iterable[Candidate]) -> bytes:
+def remembered_bytes(candidates: Iterable[DialTarget]) -> bytes:
     return json_bytes([{"peer": c.peer, "role": c.role, "addresses": list(c.addresses)} for c in candidates])

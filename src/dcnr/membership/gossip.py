@@ -28,7 +28,7 @@ from dcnr.membership.contacts import Contact, Contacts
 from dcnr.membership.discovery import (
     REMEMBERED,
     REMEMBERED_MOST,
-    Candidate,
+    DialTarget,
     PeerSource,
     RememberedPeers,
     remembered_bytes,
@@ -142,7 +142,7 @@ class Gossip:
         self._lookups: dict[PeerId, Lookup] = {}
         self._rival = ""
         """Nonce of the other process with our key that was last reported."""
-        self._remembered: tuple[Candidate, ...] = ()
+        self._remembered: tuple[DialTarget, ...] = ()
         self._remembered_at = 0, 0
         """Number of changes of the view, and number of links, when the peers saved in the home were last checked."""
         self._round_at: Instant | None = None
@@ -612,5 +612,5 @@ class Gossip:
             self._out.append(Persist(key=REMEMBERED, data=remembered_bytes(candidates)))
 
 
-def _candidate(known: ViewEntry) -> Candidate:
-    return Candidate(peer=known.record.peer, role=known.record.role, addresses=known.record.addresses)
+def _candidate(known: ViewEntry) -> DialTarget:
+    return DialTarget(peer=known.record.peer, role=known.record.role, addresses=known.record.addresses)

@@ -15,7 +15,7 @@ from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.community import ORCHESTRATOR
 from dcnr.membership.contacts import Contacts
-from dcnr.membership.discovery import Candidate
+from dcnr.membership.discovery import DialTarget
 from dcnr.membership.rng import SeededRandom
 from dcnr.membership.suspicion import Health, Suspicion, Suspicions
 from dcnr.membership.view import View, ViewEntry, place_of
@@ -132,7 +132,7 @@ class Probing:
             addresses = known.record.addresses if known is not None and trusted else ()
             if peer in contacts.orchestrators:
                 addresses = probe.addresses
-            contacts.dial(now, Candidate(peer=probe.peer, role="pnode", addresses=addresses))
+            contacts.dial(now, DialTarget(peer=probe.peer, role="pnode", addresses=addresses))
         return None
 
     # --- rounds ---------------------------------------------------------------------------------------------

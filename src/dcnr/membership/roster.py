@@ -70,7 +70,7 @@ class Node:
     """Measured decode speed of a single request in tokens/s, by model and precision."""
     latency_s: float = 0.0
     """Round-trip time between the PNode and this orchestrator; 0 = not measured."""
-    lines: dict[PeerId, m.LineSpeed] = field(default_factory=dict)
+    links: dict[PeerId, m.LineSpeed] = field(default_factory=dict)
     """Speed and round trip of the PNode's connection to each linked peer, as it has measured them."""
     sent_bytes_per_s: float = 0.0
     """Rounded peak speed at which the PNode has sent to PNodes of other machines. It outlasts the links."""
@@ -227,22 +227,22 @@ class Roster(dict[PeerId, Node]):
 
     def round_trip_s(self, a: PeerId, b: PeerId) -> float:
         """Returns the round trip between two PNodes as one has measured it; else that via this orchestrator, which is hardly shorter."""
-        lines = (self[a].lines.get(b), self[b].lines.get(a))
-        measured = [line.round_trip_s for line in lines if line is not None]
+        links = (self[a].links.get(b), self[b].links.get(a))
+        measured = [link.round_trip_s for link in links if link is not None]
         return min(measured, default=self[a].latency_s + self[b].latency_s)
 
-    def measured(self, peer: PeerId, lines: Collection[m.LineSpeed]) -> None:
+    def measured(self, peer: PeerId, links: Collection[m.LineSpeed]) -> None:
         """Record the connection speeds that a PNode reports. Only the peak counts, because a lower one may be that of a receiver, a shared
         uplink or a busy CPU. It only rises, and in large steps, so placements do not follow noise."""
         node = self[peer]
-        node.lines = {line.peer: line for line in lines}
+        node.links = {link.peer: link for link in links}
         # Rounding would make the largest numbers infinite.
-        far = [line for line in lines if 1 <= line.bytes_per_s < 1e15 and self._leaves_machine(node, line.peer)]
+        far = [link for link in links if 1 <= link.bytes_per_s < 1e15 and self._leaves_machine(node, link.peer)]
         before = node.sent_bytes_per_s, node.saturated
-        fastest = max((line.bytes_per_s for line in far), default=0.0)
+        fastest = max((link.bytes_per_s for link in far), default=0.0)
         if fastest > self._limits.connection_change_factor * node.sent_bytes_per_s:
             node.sent_bytes_per_s = float(f"{fastest:.2g}")
-        node.saturated |= any(line.saturated for line in far)
+        node.saturated |= any(link.saturated for link in far)
         if node.saturated and before != (node.sent_bytes_per_s, True):
             speeds = sorted(other.sent_bytes_per_s for other in self.values() if other.saturated)
             self._usual_bytes_per_s = speeds[len(speeds) // 2]
@@ -269,7 +269,7 @@ class Roster(dict[PeerId, Node]):
     def upload_s(self, peer: PeerId, size_bytes: int) -> float:
         """Estimate the time of an upload, at the PNode's :meth:`upload_speed` or else at the peak speed of its links; 0 = unknown."""
         bytes_per_s = self.upload_speed(peer).bytes_per_s or max(
-            (line.bytes_per_s for line in self[peer].lines.values() if line.peer), default=0.0
+            (link.bytes_per_s for link in self[peer].links.values() if link.peer), default=0.0
         )
         return size_bytes / bytes_per_s if bytes_per_s > 0 else 0.0
 

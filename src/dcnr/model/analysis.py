@@ -12,7 +12,7 @@ from itertools import pairwise
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model import kernel_groups
-from dcnr.model.checks import Validation
+from dcnr.model.checks import Validator
 from dcnr.model.graph import CostSpec, Definition, MetricSpec, network_id
 from dcnr.model.network import KernelGroup, Network, VNodeInfo, required_group
 from dcnr.model.node_type import FLOATING, taken
@@ -25,7 +25,7 @@ def analyse(definition: Definition) -> Network:
 
     The result has the canonical definition (primary type names, typed config without defaults, explicit inputs), whose hash is its id.
     """
-    checks = Validation(definition)
+    checks = Validator(definition)
     order = checks.run()
     costs = check_ends(checks)
     whole = len(order) == len(checks.nodes) and None not in checks.settings
@@ -36,7 +36,7 @@ def analyse(definition: Definition) -> Network:
     return _annotate(checks, costs, *grouped)
 
 
-def _group(checks: Validation) -> tuple[list[int], list[list[int]]] | None:
+def _group(checks: Validator) -> tuple[list[int], list[list[int]]] | None:
     """Returns the kernel group of each node and the members of each group, all in topological order; ``None`` if groups form a cycle."""
     required = [None if s is None else required_group(s) for s in checks.settings]
     piece = kernel_groups.kernel_pieces(required, checks.pairs)
@@ -64,12 +64,12 @@ def _group(checks: Validation) -> tuple[list[int], list[list[int]]] | None:
     return group, members
 
 
-def _piece_name(checks: Validation, position: int, required: Sequence[str | None]) -> str:
+def _piece_name(checks: Validator, position: int, required: Sequence[str | None]) -> str:
     name = required[position]
     return f"VNode {checks.nodes[position].id!r}" if name is None else f"group {name!r}"
 
 
-def _annotate(checks: Validation, costs: tuple[CostSpec, ...], group: list[int], members: list[list[int]]) -> Network:
+def _annotate(checks: Validator, costs: tuple[CostSpec, ...], group: list[int], members: list[list[int]]) -> Network:
     order = [position for vnodes in members for position in vnodes]
     parameters = [checks.held(position) for position in range(len(checks.nodes))]
     reaches = _reaches_cost(checks, order)
@@ -140,7 +140,7 @@ def _annotate(checks: Validation, costs: tuple[CostSpec, ...], group: list[int],
     )
 
 
-def _reaches_cost(checks: Validation, order: Sequence[int]) -> list[bool]:
+def _reaches_cost(checks: Validator, order: Sequence[int]) -> list[bool]:
     reaches = [False] * len(checks.nodes)
     for cost in checks.given.costs:
         reaches[checks.position[cost.node_id]] = True
@@ -152,7 +152,7 @@ def _reaches_cost(checks: Validation, order: Sequence[int]) -> list[bool]:
 
 
 def _gradient_edges(
-    checks: Validation, order: Sequence[int], reaches: Sequence[bool], summing: frozenset[VNodeId]
+    checks: Validator, order: Sequence[int], reaches: Sequence[bool], summing: frozenset[VNodeId]
 ) -> frozenset[int]:
     carrying: set[int] = set()
     trained = [False] * len(checks.nodes)

@@ -33,7 +33,7 @@ MORE = "and more: fix these first"
 """Final message once the limit of ``network_problems`` reported problems is reached."""
 
 
-class Validation:
+class Validator:
     """One validation pass over a model definition. It collects problems; later checks skip what earlier ones found broken."""
 
     def __init__(self, definition: Definition) -> None:

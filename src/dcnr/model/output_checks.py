@@ -6,14 +6,14 @@ import math
 from dataclasses import replace
 
 from dcnr.ids import VNodeId
-from dcnr.model.checks import Validation
+from dcnr.model.checks import Validator
 from dcnr.model.graph import TARGETS, CostSpec, MetricSpec, Node, OutputSpec
 from dcnr.model.network import METRICS
 from dcnr.model.node_type import FLOATING
 from dcnr.model.slots import slot_numbers
 
 
-def check_ends(checks: Validation) -> tuple[CostSpec, ...]:
+def check_ends(checks: Validator) -> tuple[CostSpec, ...]:
     """Check outputs, losses and metrics, and return the losses whose node exists, with their defaults filled in."""
     for key, entries in (
         ("output", checks.given.outputs),
@@ -34,7 +34,7 @@ def check_ends(checks: Validation) -> tuple[CostSpec, ...]:
     return _checked_costs(checks)
 
 
-def _check_end(checks: Validation, key: str, entry: OutputSpec | CostSpec | MetricSpec) -> None:
+def _check_end(checks: Validator, key: str, entry: OutputSpec | CostSpec | MetricSpec) -> None:
     text = f"{key} {entry.name!r}"
     position = checks.position.get(entry.node_id)
     if position is None:
@@ -60,7 +60,7 @@ def _check_end(checks: Validation, key: str, entry: OutputSpec | CostSpec | Metr
         _check_metric(checks, entry, position)
 
 
-def _check_metric(checks: Validation, entry: MetricSpec, position: int) -> None:
+def _check_metric(checks: Validator, entry: MetricSpec, position: int) -> None:
     node, kind, settings = checks.nodes[position], checks.kinds[position], checks.settings[position]
     text, outputs = f"metric {entry.name!r}", checks.output_specs[position]
     if entry.type not in METRICS:
@@ -82,7 +82,7 @@ def _check_metric(checks: Validation, entry: MetricSpec, position: int) -> None:
         checks.problem(node, f"{found}, expected one of floating point", entry.at)
 
 
-def _checked_costs(checks: Validation) -> tuple[CostSpec, ...]:
+def _checked_costs(checks: Validator) -> tuple[CostSpec, ...]:
     listed: set[VNodeId] = set()
     costs = []
     for cost in checks.given.costs:
@@ -101,7 +101,7 @@ def _checked_costs(checks: Validation) -> tuple[CostSpec, ...]:
     return tuple(costs)
 
 
-def _weight(checks: Validation, cost: CostSpec, node: Node) -> float:
+def _weight(checks: Validator, cost: CostSpec, node: Node) -> float:
     """Returns a loss's weight as a finite float, because 1 would give another model id than 1.0."""
     try:
         if isinstance(cost.weight, int | float) and not isinstance(cost.weight, bool) and math.isfinite(cost.weight):

@@ -145,9 +145,9 @@ class OrchestratorMachine:
             )
         self._draws = AuditDraws(self._effects, lambda: bool(self._leases.others()))
         self._auditors = Auditors(self._effects, self._draws, self._ledger)
-        self._answer_audits: ResponseAudits | None = None
+        self._response_audits: ResponseAudits | None = None
         if self._admissions is not None:
-            self._answer_audits = ResponseAudits(self._effects, self._auditors, self._models, self._admissions)
+            self._response_audits = ResponseAudits(self._effects, self._auditors, self._models, self._admissions)
         self._sessions = Sessions(
             effects=self._effects,
             planner=Planner(self._effects, self._ledger),
@@ -307,8 +307,8 @@ class OrchestratorMachine:
                     self._admissions.heard(peer, message)
                 return
             case m.AnswerAudited():
-                if self._answer_audits is not None:
-                    self._answer_audits.heard(peer, message)
+                if self._response_audits is not None:
+                    self._response_audits.heard(peer, message)
                 return
             case _:
                 pass
@@ -365,8 +365,8 @@ class OrchestratorMachine:
                 owner.advance()
 
     async def _govern(self, message: Any) -> m.Message:
-        admissions, operators, answer_audits = self._admissions, self._operators, self._answer_audits
-        if admissions is None or operators is None or answer_audits is None:
+        admissions, operators, response_audits = self._admissions, self._operators, self._response_audits
+        if admissions is None or operators is None or response_audits is None:
             raise UsageError(NO_COMMUNITY)
         match message:
             case m.Join():
@@ -386,7 +386,7 @@ class OrchestratorMachine:
             case m.ListCertificates():
                 return operators.list()
             case m.ReportAnswer():
-                return await answer_audits.report(message)
+                return await response_audits.report(message)
             case m.ListCredit(entries=entries) if self._ledger is not None:
                 return self._ledger.credit(entries=entries)
             case _:

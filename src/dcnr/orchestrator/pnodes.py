@@ -304,8 +304,8 @@ class PNodes:
         node.tasks_done = sum(p.tasks_done for p in message.progress)
         if message.lines:
             self._effects.nodes.measured(peer, message.lines)
-            if self._own.peer in node.lines:
-                node.latency_s = node.lines[self._own.peer].round_trip_s
+            if self._own.peer in node.links:
+                node.latency_s = node.links[self._own.peer].round_trip_s
         states, node.servings = _states(node), message.servings
         before, node.foreign_bytes = node.foreign_bytes, sum(serving.reserved_bytes for serving in message.servings)
         for progress in message.progress:

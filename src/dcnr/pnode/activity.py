@@ -72,7 +72,7 @@ def _purpose(session: SessionId) -> str:
     return "(for requests)" if session.startswith(SERVING) else f"(session {session[:12]})"
 
 
-def answering(serving: ServingState) -> str:
+def describe_replica(serving: ServingState) -> str:
     """Describes the state of one inference replica."""
     name = repr(serving.name or serving.serving[:12])
     match serving.state:
@@ -93,7 +93,7 @@ def sentence(activity: Activity, status: Status | None, reason: str) -> str:
         minutes = max(1, round(activity.quarantine.seconds / 60))
         lasts = f"{minutes} minutes" if minutes < 120 else f"{minutes / 60:.0f} hours"
         return f"the community gives this machine no work for {lasts}: {activity.quarantine.reason}. {ADVICE}"
-    work = [answering(serving) for serving in activity.servings]
+    work = [describe_replica(serving) for serving in activity.servings]
     work += [
         f"computing gradients for {name!r} {_purpose(session)}"
         for session, name in activity.contributes.items()

@@ -472,9 +472,9 @@ class PNodeMachine:
                     if (host := hosts.commanded(peer, session, epoch)) is not None:
                         host.obey(peer, message)
             case m.Marked():
-                hosts.marked(peer, message)
+                hosts.peer_snapshot_complete(peer, message)
             case m.Guard():
-                hosts.guard(peer, message)
+                hosts.hold_replicas(peer, message)
             case m.ServeModel():
                 self._servings.serve(self._now, peer, message, self._handover.away)
             case m.PartData():

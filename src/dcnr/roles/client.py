@@ -51,11 +51,11 @@ class NumpyDataClient(DataClient):
         self._member_lock = asyncio.Lock()
         super().__init__(address, self._arrays, channels=self._routed)
 
-    async def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
+    async def answer(self, addresses: Sequence[str], request: Ask) -> AsyncGenerator[Answered]:
         async with self._member_lock:
             if self._member is None:
                 self._member = await self._as_member()
-        async with aclosing(self._member._answer(addresses, question)) as parts:
+        async with aclosing(self._member._answer(addresses, request)) as parts:
             async for part in parts:
                 yield part
 

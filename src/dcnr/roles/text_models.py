@@ -97,7 +97,7 @@ class UncachedGenerator:
 
 @dataclass(frozen=True, kw_only=True)
 class TextModel:
-    """One version of a language model. Implements :class:`~dcnr.gateway.ports.Model`, which describes the members."""
+    """One version of a language model. Implements :class:`~dcnr.gateway.ports.LanguageModel`, which describes the members."""
 
     templates: ChatTemplates
     generator: CachedGenerator | UncachedGenerator
@@ -153,12 +153,12 @@ class TextModel:
                 return [self._escaped(inner) for inner in value]
         return value
 
-    def answer(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+    def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         return self.generator.stream(prompt, **settings)
 
 
 class TextModels:
-    """The language models of one network. Implements :class:`~dcnr.gateway.ports.Network`. Use it as an asynchronous context manager."""
+    """The language models of one network. Implements :class:`~dcnr.gateway.ports.ModelRegistry`. Use it as an asynchronous context manager."""
 
     def __init__(
         self,

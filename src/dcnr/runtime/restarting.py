@@ -36,7 +36,7 @@ class Restarts:
 
 
 @dataclass(slots=True)
-class _Slot:
+class _Supervised:
     """One supervised position in the local network, with its current process."""
 
     child: Child
@@ -54,7 +54,7 @@ class Restarter:
     def __init__(self, network: LocalNetwork, report: Callable[[str], None]) -> None:
         self._network = network
         self._report = report
-        self._slots = [_Slot(child) for child in network.children]
+        self._slots = [_Supervised(child) for child in network.children]
 
     def poll(self, now: float) -> None:
         """Check all processes. ``now`` is on the monotonic clock."""
@@ -73,7 +73,7 @@ class Restarter:
                 slot.child = self._network.start_again(child)
                 slot.due_at, slot.ready_reported = None, False
 
-    def _ended(self, slot: _Slot, now: float) -> None:
+    def _ended(self, slot: _Supervised, now: float) -> None:
         child = slot.child
         code = child.process.returncode
         how = f"{child.title} (process {child.pid}) ended with {signal.Signals(-code).name if code < 0 else code}"

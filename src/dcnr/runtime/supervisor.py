@@ -154,7 +154,7 @@ class LocalNetwork:
 
     - ``listen``: the first orchestrator's address; the others use free ports of 127.0.0.1. ``upnp``: map its port at the router.
     - ``community``: the processes form a community, as they do anyway if other machines reach ``listen``.
-    - ``strangers``: untrusted PNodes by number, each with its `dcnr pnode --misbehave` or ''. Misbehavior founds a test network.
+    - ``untrusted``: untrusted PNodes by number, each with its `dcnr pnode --misbehave` or ''. Misbehavior founds a test network.
     - ``pnode_listen``: address and port range of the PNodes, as for `dcnr pnode --listen`; ``None`` = the default there.
     - ``cuttable``: connections of PNodes pass through a :class:`~dcnr.runtime.switch.Switch` in this process, which is slower.
     - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
@@ -187,7 +187,7 @@ class LocalNetwork:
         name: str = "",
         on_start: Callable[[Child], None] = lambda child: None,
         community: bool = False,
-        strangers: Mapping[int, str] | None = None,
+        untrusted: Mapping[int, str] | None = None,
         gateway: Sequence[str] = (),
         first_number: int = 0,
     ) -> None:
@@ -199,8 +199,8 @@ class LocalNetwork:
         self._store = store or str(self.home / "store")
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
         """Where each orchestrator listens."""
-        self._community = community or bool(strangers) or not listen.startswith(LOOPBACK)
-        self._untrusted = strangers or {}
+        self._community = community or bool(untrusted) or not listen.startswith(LOOPBACK)
+        self._untrusted = untrusted or {}
         self._commands = ["127.0.0.1:0" if listen.startswith(LOOPBACK) else f"127.0.0.1:{listen.rpartition(':')[2]}"]
         """Loopback addresses on which the orchestrators of a community accept commands from this machine."""
         self._invite = self._untrusted_invite = ""

@@ -31,7 +31,7 @@ SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
 """Name of the PNode feature of supporting :attr:`dcnr.protocol.inference.Ask.min_tokens`."""
-ANSWERS = "answers"
+INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
@@ -412,7 +412,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "extensions": lambda recipe, _: recipe.extensions != (),
     "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
     "delay": lambda recipe, _: recipe.delay != 0,
-    ANSWERS: lambda recipe, _: False,
+    INFERENCE: lambda recipe, _: False,
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
 }

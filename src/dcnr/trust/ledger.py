@@ -189,7 +189,7 @@ class Tally:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Span:
+class _SettledSteps:
     """Range of settled steps with one audit result. ``flops`` is per step."""
 
     first: int
@@ -204,7 +204,7 @@ class _Settled:
     """Settled steps of a PNode in a session, and the number of the newest entry that reported some of them."""
 
     entry: int
-    spans: tuple[_Span, ...]
+    spans: tuple[_SettledSteps, ...]
 
 
 _SettledKey = tuple[SessionId, Instance, PeerId]
@@ -309,7 +309,7 @@ class Ledger:
             record = self.judged(record, work, unix_s)
         self.records[work.peer] = record
 
-    def _spans(self, work: SettledWork) -> tuple[_Span, ...]:
+    def _spans(self, work: SettledWork) -> tuple[_SettledSteps, ...]:
         """Returns the spans already settled for the PNode, session and instance of ``work``."""
         settled = self._settled.get((work.session, work.instance, work.peer))
         return () if settled is None else settled.spans
@@ -407,8 +407,8 @@ def detection_probability(rate: float, liar_share: float, intervals: int) -> flo
 # --- spans of settled steps ----------------------------------------------------------------------------------
 
 
-def _span_of(work: SettledWork) -> _Span:
-    return _Span(
+def _span_of(work: SettledWork) -> _SettledSteps:
+    return _SettledSteps(
         first=work.first,
         last=work.last,
         result=RESULTS.index(work.result),
@@ -416,12 +416,12 @@ def _span_of(work: SettledWork) -> _Span:
     )
 
 
-def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
+def _merged(spans: tuple[_SettledSteps, ...], new: _SettledSteps) -> tuple[_SettledSteps, ...]:
     """Merges a new report into sorted, disjoint ``spans``. Where they overlap, the result of higher precedence wins."""
     apart = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
     here = [*spans[len(apart) : len(spans) - len(later)], new]
-    merged: list[_Span] = []
+    merged: list[_SettledSteps] = []
     for first, end in pairwise(sorted({edge for s in here for edge in (s.first, s.last + 1)})):
         reports = [(s.result, s.flops) for s in here if s.first <= first <= s.last]
         if not reports:
@@ -430,24 +430,24 @@ def _merged(spans: tuple[_Span, ...], new: _Span) -> tuple[_Span, ...]:
         if merged and (merged[-1].last + 1, merged[-1].result, merged[-1].flops) == (first, result, flops):
             merged[-1] = replace(merged[-1], last=end - 1)
         else:
-            merged.append(_Span(first=first, last=end - 1, result=result, flops=flops))
+            merged.append(_SettledSteps(first=first, last=end - 1, result=result, flops=flops))
     return *apart, *merged, *later
 
 
-def _shortened(spans: tuple[_Span, ...]) -> tuple[_Span, ...]:
+def _shortened(spans: tuple[_SettledSteps, ...]) -> tuple[_SettledSteps, ...]:
     """Collapses the oldest spans into one to stay within :data:`SPANS_MOST`. Only a failure can still change their credit."""
     if len(spans) <= SPANS_MOST:
         return spans
     old, rest = spans[: 1 - SPANS_MOST], spans[1 - SPANS_MOST :]
-    return _Span(first=old[0].first, last=old[-1].last, result=RESULTS.index(PASSED), flops=0), *rest
+    return _SettledSteps(first=old[0].first, last=old[-1].last, result=RESULTS.index(PASSED), flops=0), *rest
 
 
-def _steps(spans: Iterable[_Span], results: Iterable[str]) -> int:
+def _steps(spans: Iterable[_SettledSteps], results: Iterable[str]) -> int:
     indexes = set(map(RESULTS.index, results))
     return sum(s.last - s.first + 1 for s in spans if s.result in indexes)
 
 
-def _credit(spans: Iterable[_Span]) -> int:
+def _credit(spans: Iterable[_SettledSteps]) -> int:
     return sum((s.last - s.first + 1) * s.flops for s in spans if RESULTS[s.result] in _CREDITED)
 
 
@@ -497,8 +497,8 @@ def _tally(parts: Any) -> Tally:
     return Tally(steps=steps, audited_steps=audited_steps, intervals=intervals, audited_intervals=audited_intervals)
 
 
-def _span(parts: Any) -> _Span:
+def _span(parts: Any) -> _SettledSteps:
     first, last, result, flops = map(_count, parts)
     if first > last or result >= len(RESULTS):
         raise ValueError("expected settled steps")
-    return _Span(first=first, last=last, result=result, flops=flops)
+    return _SettledSteps(first=first, last=last, result=result, flops=flops)

@@ -48,7 +48,7 @@ _PNODE = (
 
 
 @dataclass(frozen=True, slots=True)
-class _Request:
+class _ForkRequest:
     """Request to fork a process that behaves like ``python -m MODULE ARGUMENTS`` with this environment and working folder."""
 
     module: str
@@ -105,7 +105,7 @@ def _load(*modules: str) -> None:
     parser().commands["pnode"].make_context("pnode", [])  # The parser loads more for its first command.
 
 
-def _serve() -> tuple[_Request, socket.socket]:
+def _serve() -> tuple[_ForkRequest, socket.socket]:
     """Forks for each request, and reports exit codes to the requester. Returns only in a child, with a socket for its own requests."""
     control = socket.socket(fileno=os.dup(0))
     askers = [control]
@@ -128,7 +128,7 @@ def _serve() -> tuple[_Request, socket.socket]:
             if length:
                 status, *standard = files
                 with asker.makefile("rb") as asked:
-                    request = _Request(**json.loads(asked.read(*NUMBER.unpack(length))))
+                    request = _ForkRequest(**json.loads(asked.read(*NUMBER.unpack(length))))
             if not length or _is_closed(asker):  # The requester may have been killed while this was loading.
                 if asker is control:
                     os._exit(0)

@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.client.dashboard.runs import WatchedRun
 from dcnr.membership.names import name_of
 from dcnr.membership.reachability import in_words
-from dcnr.pnode.activity import answering
+from dcnr.pnode.activity import describe_replica
 from dcnr.protocol import messages as m
 
 
@@ -63,7 +63,7 @@ def _activity(info: m.NodeInfo, runs: Mapping[str, WatchedRun]) -> tuple[str, st
             why.append(runs[session].why.get(info.descriptor.peer, ""))
     work += [f"computes gradients for {name(part.session)}" for part in shared.values() if part.computes]
     if info.servings:
-        work.append("is " + "; ".join(map(answering, info.servings)))
+        work.append("is " + "; ".join(map(describe_replica, info.servings)))
     why += [text for part in shared.values() for text in (part.state, part.second_updater)]
     reasons = "; ".join(filter(None, why))
     if info.colour == "yellow":

@@ -246,8 +246,8 @@ class _OpenModel:
                 return self._apply(task)
             case t.WriteStates(vnodes=vnodes):
                 return t.StatesWritten(states=tuple(map(self._write_state, vnodes)))
-            case t.WriteWeights(slices=slices):
-                return self._shard_io.write_weights(labels("weights", self._step, slices))
+            case t.WriteWeights(slices=count):
+                return self._shard_io.write_weights(labels("weights", self._step, count))
             case _:
                 raise AssertionError(f"not a task for a model: {task!r}")
 
@@ -334,7 +334,7 @@ class _OpenModel:
     def _update(self, task: t.UpdateModel) -> t.ModelUpdated:
         """Runs the optimizer step and writes the quantized update. With a delay, the next step's microbatches keep running."""
         begun, step = time.perf_counter(), task.step
-        slices, accounting = labels("update", step, task.slices), self._expect(step, next=True)
+        shards, accounting = labels("update", step, task.slices), self._expect(step, next=True)
         for index, gathered in enumerate(accounting.gathered or [set()]):
             if wrong := gathered ^ set(range(self._recipe.microbatches)):
                 how = "have the unknown" if min(wrong) in gathered else "lack"
@@ -349,7 +349,7 @@ class _OpenModel:
                 self._broken = True  # Nobody can go on from these weights.
                 update, version = _NOTHING, ""
             else:
-                update = self._shard_io.write_update(slices)
+                update = self._shard_io.write_update(shards)
                 self._advance()
                 version = self.version()
         return t.ModelUpdated(

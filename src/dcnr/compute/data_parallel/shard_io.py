@@ -74,7 +74,7 @@ class ShardIO:
         return self._read(label, sha256, self._forms(label))
 
     def _forms(self, label: ShardLabel) -> tuple[BufferSpec, ...]:
-        return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.slices, "uint8")
+        return (self._sum[0].count, "int32"), (self._sum[1].count, "int64"), (label.shards, "uint8")
 
     def add_sum(self, label: ShardLabel, buffers: Sequence[Array]) -> None:
         """Adds a shard's quantized gradients and sums of squares to the updater's total gradient."""
@@ -108,33 +108,33 @@ class ShardIO:
 
     # --- updates and weights -----------------------------------------------------------------------------------
 
-    def write_update(self, slices: Sequence[ShardLabel]) -> t.Sliced:
+    def write_update(self, labels: Sequence[ShardLabel]) -> t.Sliced:
         def read(label: ShardLabel, series: int, spread: PartitionedBuffer[ModelPartition]) -> Array:
             return joined([part.read_update(series, first, end) for part, first, end in spread.ranges(label)])
 
         series = list(enumerate(self._update))
-        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in slices))
+        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in labels))
 
-    def read_update(self, step: int, slices: Sequence[Sha256]) -> None:
+    def read_update(self, step: int, hashes: Sequence[Sha256]) -> None:
         """Stages an update in the partitions, in the smallest dtype, without applying it, so that an invalid shard changes nothing."""
         forms = [(each.count, dtype) for each, dtype in zip(self._update, ("int32", "uint32", "uint32"), strict=True)]
-        for label, sha256 in _labelled("update", step, slices):
+        for label, sha256 in _labelled("update", step, hashes):
             buffers = self._read(label, sha256, forms)
             buffers[0] = smallest(torch.from_numpy(buffers[0])).numpy()
             for series, spread in enumerate(self._update):
                 for part, first, values in spread.pieces(label, buffers[series]):
                     part.put_update(series, first, values)
 
-    def write_weights(self, slices: Sequence[ShardLabel]) -> t.Sliced:
+    def write_weights(self, labels: Sequence[ShardLabel]) -> t.Sliced:
         def read(label: ShardLabel, size: int, spread: PartitionedBuffer[ModelPartition]) -> Array:
             return joined([part.read_weights(size, first, end) for part, first, end in spread.ranges(label)])
 
         series = self._weights.items()
-        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in slices))
+        return t.Sliced(slices=tuple(self._write(label, [read(label, *each) for each in series]) for label in labels))
 
-    def read_weights(self, step: int, slices: Sequence[Sha256]) -> None:
+    def read_weights(self, step: int, hashes: Sequence[Sha256]) -> None:
         forms = [(spread.count, f"u{size}") for size, spread in self._weights.items()]
-        for label, sha256 in _labelled("weights", step, slices):
+        for label, sha256 in _labelled("weights", step, hashes):
             for (size, spread), buffers in zip(self._weights.items(), self._read(label, sha256, forms), strict=True):
                 for part, first, values in spread.pieces(label, buffers):
                     part.put_weights(size, first, values)
@@ -160,12 +160,12 @@ def put(objects: Objects, session: SessionId, data: Content) -> Sha256:
         raise ComputeError(f"the home cannot be written: {error}") from error
 
 
-def _labelled(kind: shards.ShardKind, step: int, slices: Sequence[Sha256]) -> list[tuple[ShardLabel, Sha256]]:
-    return list(zip(labels(kind, step, len(slices)), slices, strict=True))
+def _labelled(kind: shards.ShardKind, step: int, hashes: Sequence[Sha256]) -> list[tuple[ShardLabel, Sha256]]:
+    return list(zip(labels(kind, step, len(hashes)), hashes, strict=True))
 
 
 def label_of(task: t.AddSum | t.AddSlices, microbatches: t.Microbatches) -> ShardLabel:
-    return ShardLabel(kind="sum", step=task.step, slice=task.slice, slices=task.slices, microbatches=microbatches)
+    return ShardLabel(kind="sum", step=task.step, index=task.slice, shards=task.slices, microbatches=microbatches)
 
 
 def expect_new(microbatches: t.Microbatches, covered: set[int]) -> None:

@@ -37,31 +37,31 @@ class ShardLabel:
 
     kind: ShardKind
     step: int
-    slice: int
-    slices: int
+    index: int
+    shards: int
     microbatches: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
-        if not 0 <= self.slice < self.slices <= SHARDS_MOST:
-            raise ComputeError(f"there is no shard {self.slice} of {self.slices}")
+        if not 0 <= self.index < self.shards <= SHARDS_MOST:
+            raise ComputeError(f"there is no shard {self.index} of {self.shards}")
 
     def __str__(self) -> str:
         whose = " of these microbatches" if self.microbatches else ""
-        return f"shard {self.slice} of {self.slices} of the {self.kind}{whose} of step {self.step}"
+        return f"shard {self.index} of {self.shards} of the {self.kind}{whose} of step {self.step}"
 
     def line(self) -> bytes:
-        return json_bytes([self.kind, self.step, self.slice, self.slices, self.microbatches]) + b"\n"
+        return json_bytes([self.kind, self.step, self.index, self.shards, self.microbatches]) + b"\n"
 
     def bounds(self, count: int) -> tuple[int, int]:
         """Returns where the shard begins and ends in a flat buffer of ``count`` elements."""
-        return count * self.slice // self.slices, count * (self.slice + 1) // self.slices
+        return count * self.index // self.shards, count * (self.index + 1) // self.shards
 
 
-def labels(kind: ShardKind, step: int, slices: int, microbatches: tuple[int, ...] = ()) -> list[ShardLabel]:
+def labels(kind: ShardKind, step: int, shards: int, microbatches: tuple[int, ...] = ()) -> list[ShardLabel]:
     """Returns the labels of all shards of one sum, update or set of weights. Raises :class:`ComputeError` for an invalid number."""
     return [
-        ShardLabel(kind=kind, step=step, slice=index, slices=slices, microbatches=microbatches)
-        for index in range(max(slices, 1))
+        ShardLabel(kind=kind, step=step, index=index, shards=shards, microbatches=microbatches)
+        for index in range(max(shards, 1))
     ]
 
 

@@ -39,7 +39,7 @@ class ForwardPass:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StepResult:
+class UpdateResult:
     """Result of the whole model's optimizer step. The clipping factor ``grad_scale`` is 1 without clipping and with clipping per VNode."""
 
     grad_scale: float
@@ -155,7 +155,7 @@ class WholeModel:
                 outputs = run(segment, [grads.pop(edge) for edge in segment.grads_in])
                 grads.update(zip(segment.grads_out, outputs, strict=True))
 
-    def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> StepResult:
+    def update(self, states: Mapping[VNodeId, VNodeState], step: int) -> UpdateResult:
         """Clips the gradients of all VNodes, and runs their optimizer step locally."""
         trained = {vnode: states[vnode] for vnode in self.trained}
         squares = {vnode: state.grad_square(step) for vnode, state in trained.items()}
@@ -163,12 +163,12 @@ class WholeModel:
 
     def update_by(
         self, run: Callable[[Mapping[VNodeId, float]], Mapping[VNodeId, Outcome]], squares: Mapping[VNodeId, float]
-    ) -> StepResult:
+    ) -> UpdateResult:
         """Computes clipping factors from the squared gradient norms, and lets ``run`` call :meth:`update_of` wherever the VNodes are."""
         norm, each = self.recipe.clip_norm, self.recipe.clips_vnode
         scale = 1.0 if each else grad_scale([squares[vnode] for vnode in self.trained], norm)
         outcomes = run({vnode: grad_scale([squares[vnode]], norm) if each else scale for vnode in self.trained})
-        return StepResult(
+        return UpdateResult(
             grad_scale=scale,
             metrics=tuple(metric for vnode in self.trained for metric in outcomes[vnode][1]),
             not_finite=tuple(vnode for vnode in self.trained if not outcomes[vnode][0]),

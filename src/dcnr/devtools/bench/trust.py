@@ -211,7 +211,7 @@ def _costs(rounds: int) -> Iterator[dict[str, Any]]:
             # One operator certifies all of them, so none may audit another.
             "receipts": LocalNetwork(home / "receipts", 3, 1, community=True),
             # No operator certifies these.
-            "audits": AuditedNetwork(home / "audits", 3, 1, strangers=dict.fromkeys(range(3), "")),
+            "audits": AuditedNetwork(home / "audits", 3, 1, untrusted=dict.fromkeys(range(3), "")),
         }
         clients = {}
         for kind, network in networks.items():

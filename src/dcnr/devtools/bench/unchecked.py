@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.cli.main import main
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.steps import hosting
 from dcnr.orchestrator.steps.tickets import tickets
 
@@ -17,5 +17,5 @@ def _without_receipts(*arguments: Any) -> Any:
 
 if __name__ == "__main__":
     hosting.__dict__["tickets"] = _without_receipts
-    Context.wanted = False  # type: ignore[assignment, method-assign]
+    AuditContext.wanted = False  # type: ignore[assignment, method-assign]
     main()

@@ -144,7 +144,7 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVe
     from dcnr.session.recipe import AdamW
 
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
-    with LocalNetwork(home / "network", 4, 1, strangers=UNTRUSTED) as local, connect(local.address) as net:
+    with LocalNetwork(home / "network", 4, 1, untrusted=UNTRUSTED) as local, connect(local.address) as net:
         say(f"PNode {LIAR + 1} belongs to a stranger. On purpose, it {TEXTS[KIND]}")
         say(
             f"PNode {TRUSTED + 1} belongs to the founder of the network, who vouches for it. The others belong to other strangers"

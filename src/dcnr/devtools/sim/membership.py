@@ -18,7 +18,7 @@ from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
 from dcnr.membership.community import ORCHESTRATOR, Community
-from dcnr.membership.discovery import REMEMBERED, Candidate, remembered_bytes
+from dcnr.membership.discovery import REMEMBERED, DialTarget, remembered_bytes
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign
 from dcnr.protocol import messages as m
@@ -79,9 +79,9 @@ class InviteAddresses:
     """Discovery source with the orchestrator addresses of an invite. Real PNodes dial them in :mod:`dcnr.pnode.links`."""
 
     def __init__(self, addresses: Iterable[str]) -> None:
-        self._candidates = tuple(Candidate(addresses=(address,)) for address in addresses)
+        self._candidates = tuple(DialTarget(addresses=(address,)) for address in addresses)
 
-    def candidates(self) -> Sequence[Candidate]:
+    def candidates(self) -> Sequence[DialTarget]:
         return self._candidates
 
 
@@ -159,7 +159,7 @@ class SimulatedCommunity:
         """Orchestrator addresses that an invite contains."""
         first = self.start(keys[0], role=ORCHESTRATOR)
         # Orchestrators know each other from the store.
-        known = remembered_bytes([Candidate(peer=first.id, addresses=first.record.addresses)])
+        known = remembered_bytes([DialTarget(peer=first.id, addresses=first.record.addresses)])
         others = [self.start(key, role=ORCHESTRATOR, home={REMEMBERED: known}) for key in keys[1:]]
         self.orchestrators = [first, *others]
         self.bootstrap = tuple(a for peer in self.orchestrators[:2] for a in peer.record.addresses)

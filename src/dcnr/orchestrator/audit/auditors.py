@@ -99,7 +99,7 @@ class Auditors:
         return not self.is_trusted(peer) or any(map(self.is_trusted, auditors))
 
     async def ask(
-        self, audit: Audit, query: AuditorQuery, opens: OpenMicrobatches, doubted: int, is_pointless: Callable[[], bool]
+        self, audit: Audit, query: AuditorQuery, feed: OpenMicrobatches, doubted: int, is_pointless: Callable[[], bool]
     ) -> bool:
         """Has one more auditor recompute the audited stage. ``False`` = nobody is suitable, all suitable ones stayed busy for too long, or
         ``is_pointless``. ``doubted``: the step on which others disagree, whose inputs are stored as evidence; 0 = none."""
@@ -108,7 +108,7 @@ class Auditors:
         interval.waited_s += self._effects.awake - asked_at
         if auditor is None or is_pointless():
             return False
-        audit.outcomes.append(await self.recompute(audit, auditor, opens, doubted))
+        audit.outcomes.append(await self.recompute(audit, auditor, feed, doubted))
         return True
 
     def find(self, query: AuditorQuery, patience_s: float) -> Asked[PeerId | None]:
@@ -185,7 +185,7 @@ class Auditors:
         return audited in others or len(others) >= LATE_MOST
 
     def recompute(
-        self, audit: Audit, auditor: PeerId, opens: OpenMicrobatches, doubted: int = 0
+        self, audit: Audit, auditor: PeerId, feed: OpenMicrobatches, doubted: int = 0
     ) -> Asked[AuditorOutcome]:
         """Starts one auditor's recomputation; the result is its outcome. ``doubted``: as in :meth:`ask`."""
 
@@ -199,7 +199,7 @@ class Auditors:
                 self._answer_searches()
 
             kind = Recomputation if audit.across is None else ToleranceCheck
-            running = kind(effects=self._effects, audit=audit, auditor=auditor, opens=opens, then=over, doubted=doubted)
+            running = kind(effects=self._effects, audit=audit, auditor=auditor, feed=feed, then=over, doubted=doubted)
             self._running[running.id] = running
 
         return Asked(begin)

@@ -9,7 +9,7 @@ from typing import Protocol
 from dcnr.ids import PeerId, SessionId
 from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.pipeline.audit import Wrong
+from dcnr.orchestrator.audit.pipeline.audit import WrongResult
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
 from dcnr.orchestrator.session_log import SessionLog
@@ -20,7 +20,7 @@ from dcnr.session.log import SessionState
 from dcnr.session.record import Record
 
 
-class Audited(Protocol):
+class AuditedSession(Protocol):
     """The interface through which audits act on their session."""
 
     @property
@@ -33,7 +33,7 @@ class Audited(Protocol):
     @property
     def running(self) -> bool: ...
 
-    def wrong(self, fault: Wrong) -> None:
+    def roll_back(self, fault: WrongResult) -> None:
         """Rolls the session back to a state that the wrong result has not influenced."""
 
     def keeps(self, step: int) -> bool:
@@ -42,7 +42,7 @@ class Audited(Protocol):
     def rollback_targets(self) -> list[RestorePoint]:
         """Restore points that PNodes must keep: the newest peer snapshot, and the targets of corrections in progress."""
 
-    def use_again_later(self) -> None:
+    def readmit_later(self) -> None:
         """Makes the exclusion of a PNode from the session temporary."""
 
     def settled(self) -> None:
@@ -59,7 +59,7 @@ class Audited(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Context:
+class AuditContext:
     """The session-wide objects that every part of a session's audits needs."""
 
     effects: Effects
@@ -72,9 +72,9 @@ class Context:
     """The model as it is trained, after rewrites."""
     record: Callable[[], Record]
     """Returns the session's record, with later extensions."""
-    opens: OpenMicrobatches
+    microbatches: OpenMicrobatches
     peer_snapshots: PeerSnapshots
-    session: Audited
+    session: AuditedSession
 
     @property
     def wanted(self) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dcnr.ids import PeerId
-from dcnr.orchestrator.audit.pipeline.audit import Wrong
+from dcnr.orchestrator.audit.pipeline.audit import WrongResult
 from dcnr.orchestrator.session.phase import ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
@@ -15,11 +15,11 @@ from dcnr.session.record import Record
 
 
 class Corrections:
-    """Rolls a session back after a failed audit. Implements :class:`~dcnr.orchestrator.audit.context.Audited`."""
+    """Rolls a session back after a failed audit. Implements :class:`~dcnr.orchestrator.audit.context.AuditedSession`."""
 
     def __init__(self, session: Session, placing: Placing, reports: Reports) -> None:
         self._session, self._placing, self._reports = session, placing, reports
-        self._pending: list[Wrong] = []
+        self._pending: list[WrongResult] = []
         """Wrong results whose steps are not withdrawn in the log yet."""
 
     @property
@@ -53,15 +53,15 @@ class Corrections:
         if self._session.running:
             self._reports.finish_steps()
 
-    def wrong(self, fault: Wrong) -> None:
+    def roll_back(self, fault: WrongResult) -> None:
         """Roll back to the newest checkpoint before the PNode's first unaudited step or, if that is deleted, to the interval's start."""
-        self.use_again_later()
+        self.readmit_later()
         self._session.effects.flows.start(self._undo(fault))
 
-    def use_again_later(self) -> None:
+    def readmit_later(self) -> None:
         self._placing.readmit_later()
 
-    async def _undo(self, fault: Wrong) -> None:
+    async def _undo(self, fault: WrongResult) -> None:
         """Withdraw the wrong steps, and keep the rollback's base from being deleted while the log is written."""
         self._pending.append(fault)
         try:
@@ -69,11 +69,11 @@ class Corrections:
         finally:
             self._pending.remove(fault)
 
-    async def _withdraw(self, fault: Wrong) -> None:
+    async def _withdraw(self, fault: WrongResult) -> None:
         session = self._session
-        while self._counts(fault) and session.checkpoints.committing:
+        while self._is_in_effect(fault) and session.checkpoints.committing:
             await session.effects.pause(session.effects.limits.store_retry_s)
-        if not self._counts(fault):
+        if not self._is_in_effect(fault):
             return
         clean = [step for step in self.kept(fault.step) if step < fault.unproven]
         base = RestorePoint(step=clean[-1], states={}) if clean else fault.base
@@ -94,7 +94,7 @@ class Corrections:
             session.peer_snapshots.return_to(base)
             self._placing.roll_back()
 
-    def _counts(self, fault: Wrong) -> bool:
+    def _is_in_effect(self, fault: WrongResult) -> bool:
         """Whether a wrong result is still part of the session, because no rollback has withdrawn its step."""
         session = self._session
         later = fault.instance != session.state.instance

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.evidence import Accusation
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
@@ -29,11 +29,11 @@ GONE_MOST = 2
 class AuditFindings:
     """Acts on the results of one session's audits, and remembers which PNodes the session distrusts."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: AuditContext) -> None:
         self._context = context
         self._effects = context.effects
         self._auditors = context.auditors
-        self.wrong: set[PeerId] = set()
+        self.excluded: set[PeerId] = set()
         """PNodes that the session excludes: for wrong results, for repeated failures, or because of :data:`DOUBTS_MOST`."""
         self.unproven: dict[PeerId, int] = {}
         """The first step of each host that was not audited."""
@@ -123,16 +123,16 @@ class AuditFindings:
 
     def leave_out(self, peer: PeerId) -> bool:
         """Excludes a PNode that fails repeatedly, unless no other is available. Returns whether it was excluded."""
-        left_out = {peer, *self.wrong}
+        left_out = {peer, *self.excluded}
         if not any(n.available and p not in left_out for p, n in self._effects.nodes.items()):
             return False
-        self.wrong.add(peer)
+        self.excluded.add(peer)
         return True
 
-    def proven(self, interval: Interval, peer: PeerId, step: int, reason: str) -> Wrong:
+    def proven(self, interval: Interval, peer: PeerId, step: int, reason: str) -> WrongResult:
         """Excludes a PNode whose result is proven wrong, and returns the finding that rolls the session back."""
-        self.wrong.add(peer)
-        return Wrong(
+        self.excluded.add(peer)
+        return WrongResult(
             instance=interval.instance,
             step=step,
             base=interval.base,
@@ -142,16 +142,16 @@ class AuditFindings:
             evidence=interval.evidence.get(peer, Sha256("")),
         )
 
-    def not_shown(self, interval: Interval, peer: PeerId) -> Wrong:
+    def not_shown(self, interval: Interval, peer: PeerId) -> WrongResult:
         """The finding for a PNode that cannot produce its inputs. Its work counts as not done, or it could dodge audits by restarting."""
         interval.not_shown.add(peer)
         first = interval.first
         reason = f"PNode {peer[:12]} cannot show how it has computed step {first}"
         self.doubt(peer, interval.instance)
         self._auditors.suspect(peer)
-        return Wrong(instance=interval.instance, step=first, base=interval.base, reason=reason)
+        return WrongResult(instance=interval.instance, step=first, base=interval.base, reason=reason)
 
-    def undecided(self, audit: Audit, step: int) -> Wrong | None:
+    def undecided(self, audit: Audit, step: int) -> WrongResult | None:
         """The finding, if any, that repeats an interval whose audit had no result. Either a trusted auditor contradicts an untrusted host
         from ``step`` on: then the host is excluded, but not accused. Or the interval's base states were lost: then the session rolls back
         to a checkpoint, which auditors can read as well."""
@@ -170,9 +170,9 @@ class AuditFindings:
         self._effects.after(self._effects.limits.quarantine_first_s, over)
         reason = f"the states from before it were lost, so nobody can check what PNode {peer[:12]} has computed"
         base, first = RestorePoint(step=interval.base.step, states={}), interval.first
-        return Wrong(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)
+        return WrongResult(instance=interval.instance, step=first, base=base, reason=reason, unproven=first)
 
-    def contradiction(self, interval: Interval, step: int, edges: Iterable[tuple[PeerId, PeerId, int]]) -> Wrong:
+    def contradiction(self, interval: Interval, step: int, edges: Iterable[tuple[PeerId, PeerId, int]]) -> WrongResult:
         """The finding for senders and receivers whose receipts differ about a tensor (:func:`dcnr.trust.intervals.contradictions`)."""
         reasons = []
         for sender, receiver, edge in edges:
@@ -182,7 +182,7 @@ class AuditFindings:
                 f"PNodes {sender[:12]} and {receiver[:12]} contradict each other about what one has sent to the other"
             )
             self.blame(interval.state, sender, receiver)
-        return Wrong(instance=interval.instance, step=step, base=interval.base, reason=reasons[0])
+        return WrongResult(instance=interval.instance, step=step, base=interval.base, reason=reasons[0])
 
     def blame(self, state: SessionState, sender: PeerId, receiver: PeerId) -> None:
         """Handles a sender and a receiver who contradict each other. One lies, unless the sender replaced a lost PNode that sent first."""
@@ -202,4 +202,4 @@ class AuditFindings:
     def doubt(self, peer: PeerId, about: PeerId | Instance) -> None:
         self._doubts.setdefault(peer, set()).add(about)
         if len(self._doubts[peer]) >= DOUBTS_MOST:
-            self.wrong.add(peer)
+            self.excluded.add(peer)

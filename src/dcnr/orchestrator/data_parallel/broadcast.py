@@ -37,7 +37,7 @@ class Topology(Protocol):
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _WeightShard:
-    slice: m.Slice
+    object: m.Slice
     step: int
     complete: bool
     """Whether the shard belongs to full weights, not to a delta."""
@@ -73,14 +73,14 @@ class WeightBroadcast:
 
     def published(self, updater: PeerId, weights: m.Weights) -> None:
         for each in weights.slices:
-            shard = _WeightShard(slice=each, step=weights.step, complete=weights.complete)
+            shard = _WeightShard(object=each, step=weights.step, complete=weights.complete)
             self._objects.setdefault(each, shard).holders[updater] = None
         self._free[updater] = None
 
     def keep(self, weights: Iterable[m.Weights]) -> None:
         """Forget all shards except those of ``weights`` and those that a recipient still wants."""
         self._objects = {each: self._objects[each] for one in weights for each in one.slices} | {
-            shard.slice: shard for receiver in self._receivers.values() for shard in receiver.wanted
+            shard.object: shard for receiver in self._receivers.values() for shard in receiver.wanted
         }
 
     def want(self, peer: PeerId, path: Sequence[m.Weights]) -> None:
@@ -134,7 +134,7 @@ class WeightBroadcast:
                 self._free |= shard.holders
             shard.waiting.add(peer)
             # First the PNodes that can pass it on, in another order for each shard.
-            place = hashlib.sha256(f"{shard.slice.sha256} {peer}".encode()).digest()
+            place = hashlib.sha256(f"{shard.object.sha256} {peer}".encode()).digest()
             heapq.heappush(shard.queue, (not self._topology.reachable(peer), place, peer))
 
     def advance(self) -> None:
@@ -160,7 +160,7 @@ class WeightBroadcast:
             shard.waiting.remove(peer)
             shard.sent += 1
             self._sending[source, shard.complete] += 1
-            order = self._orders.get(peer, shard.step, shard.slice, source, partial(self._got, peer, shard))
+            order = self._orders.get(peer, shard.step, shard.object, source, partial(self._got, peer, shard))
             self._receivers[peer].getting[shard] = order, source
 
     def _got(self, peer: PeerId, shard: _WeightShard, outcome: m.Outcome) -> None:

@@ -45,7 +45,7 @@ def obstacle(session: Session, peer: PeerId, node: Node) -> str:
     numeric_class = next(iter(session.state.placement.values())).numeric_class
     if not node.available and peer not in session.participants():  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
-    if peer in session.audits.wrong:
+    if peer in session.audits.excluded:
         return EXCLUDED
     if not offered.contributing_class:
         return "it cannot compute complete models, or is too old"

@@ -6,7 +6,7 @@ from dcnr.machine import Instant
 from dcnr.model.memory import mb
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.placement.refusals import usable
-from dcnr.orchestrator.placement.search import updated, updating_bytes
+from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.orchestrator.session.moves import Moves
 from dcnr.orchestrator.session.session import Session
 
@@ -26,7 +26,7 @@ class UpdaterRecruiting:
     def describe(self) -> str:
         """Tells users what a second updater of this session needs, or which PNode qualifies and why it is not used yet."""
         problem, (host,) = self._moves.problem(), self._session.hosts()
-        if (second := self._moves.second_updater(updated(problem, usable(problem)[0]))) is not None:
+        if (second := self._moves.second_updater(place_updaters(problem, usable(problem)[0]))) is not None:
             return f"PNode {second[:8]} can become the second updater in a short stop, unless the session is too short for that"
         node = self._session.effects.nodes[host]
         needs = [

@@ -48,7 +48,7 @@ class ReducedStep(Protocol):
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Shard:
+class _SumShard:
     """One shard of a contributor's gradient sum, or of a reducer's total."""
 
     object: m.Slice
@@ -71,15 +71,15 @@ class _TreeNode:
     index: int
     parent: _TreeNode | None
     children: list[_TreeNode] = field(default_factory=list)
-    shards: dict[Ranges, _Shard] = field(default_factory=dict)
+    shards: dict[Ranges, _SumShard] = field(default_factory=dict)
     """The shards of contributors' sums that are sent directly to this tree node."""
     reducer: PeerId | None = None
     adding: OrderId | None = None
-    total: _Shard | None = None
+    total: _SumShard | None = None
     sums: int = 0
     """Number of contributors' sums in this subtree."""
 
-    def inputs(self) -> list[_Shard]:
+    def inputs(self) -> list[_SumShard]:
         return [*self.shards.values(), *(child.total for child in self.children if child.total is not None)]
 
     def upwards(self) -> Iterator[_TreeNode]:
@@ -140,7 +140,7 @@ class TreeReduction:
         self._sums[microbatches] = peer, nodes
         for node, each in zip(nodes, objects, strict=True):
             digest = digests[node.index] if digests else Sha256("")
-            shard = _Shard(object=each, microbatches=microbatches, digest=digest, maker=peer, at={peer})
+            shard = _SumShard(object=each, microbatches=microbatches, digest=digest, maker=peer, at={peer})
             node.shards[microbatches] = shard
             self._count(node, 1)
 
@@ -239,7 +239,7 @@ class TreeReduction:
             node.adding = None
         self._changed[node] = None
 
-    def _stop_sending(self, shard: _Shard) -> None:
+    def _stop_sending(self, shard: _SumShard) -> None:
         for order in shard.sending.values():
             if order is not None:
                 self._orders.cancel(order)
@@ -294,7 +294,7 @@ class TreeReduction:
         added = all(child.total is not None for child in node.children if child.sums)
         return added and all(shard.at.issuperset(peers) for shard in node.inputs())
 
-    def _bring(self, node: _TreeNode, shard: _Shard, targets: Sequence[PeerId]) -> None:
+    def _bring(self, node: _TreeNode, shard: _SumShard, targets: Sequence[PeerId]) -> None:
         for peer in [peer for peer in shard.sending if peer not in targets]:  # An updater that is lost.
             if (order := shard.sending.pop(peer)) is not None:
                 self._orders.cancel(order)
@@ -308,7 +308,7 @@ class TreeReduction:
             ended = partial(self._sent, node, shard, peer)
             shard.sending[peer] = self._orders.send(shard.maker, self._number, shard.object, peer, ended)
 
-    def _make_again(self, node: _TreeNode, shard: _Shard) -> None:
+    def _make_again(self, node: _TreeNode, shard: _SumShard) -> None:
         if node.shards.get(shard.microbatches) is shard:
             self._step.doubt(self._sums[shard.microbatches][0])
             self.void(shard.microbatches)
@@ -318,7 +318,7 @@ class TreeReduction:
 
     # --- outcomes -----------------------------------------------------------------------------------------
 
-    def _sent(self, node: _TreeNode, shard: _Shard, peer: PeerId, outcome: m.Outcome) -> None:
+    def _sent(self, node: _TreeNode, shard: _SumShard, peer: PeerId, outcome: m.Outcome) -> None:
         if not outcome.failure:
             del shard.sending[peer]
             shard.at.add(peer)
@@ -338,7 +338,7 @@ class TreeReduction:
         if shard.maker is not None:
             self._blame(node, shard, shard.maker, peer, outcome.failure)
 
-    def _blame(self, node: _TreeNode, shard: _Shard, sender: PeerId, peer: PeerId, failure: str) -> None:
+    def _blame(self, node: _TreeNode, shard: _SumShard, sender: PeerId, peer: PeerId, failure: str) -> None:
         """Decide whether the sender or the receiver ``peer`` is at fault for a failed transfer, and drop or replace it."""
         limits, failures, guilty = self._limits, shard.failures[peer], failure == LATE
         if node.reducer is None:
@@ -373,7 +373,7 @@ class TreeReduction:
             self._shun(reducer)
             return
         microbatches = joined(shard.microbatches for shard in node.inputs())
-        node.total = _Shard(object=outcome.total[0], microbatches=microbatches, maker=reducer, at={reducer})
+        node.total = _SumShard(object=outcome.total[0], microbatches=microbatches, maker=reducer, at={reducer})
         self._changed[node.parent] = None
 
     def _shun(self, reducer: PeerId) -> None:

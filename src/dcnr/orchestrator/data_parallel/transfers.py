@@ -88,9 +88,9 @@ class TransferOrders:
         )
         return order
 
-    def add(self, peer: PeerId, step: int, slices: int, summands: tuple[m.Summand, ...], ended: OnEnded) -> OrderId:
+    def add(self, peer: PeerId, step: int, shards: int, summands: tuple[m.Summand, ...], ended: OnEnded) -> OrderId:
         orders_of, order = self._new(peer, ended, self._patience.add_s)
-        orders_of.add[order.number] = m.Addition(number=order.number, step=step, slices=slices, summands=summands)
+        orders_of.add[order.number] = m.Addition(number=order.number, step=step, slices=shards, summands=summands)
         return order
 
     def _new(self, peer: PeerId, ended: OnEnded, patience_s: float) -> tuple[_OpenOrders, OrderId]:

@@ -93,7 +93,7 @@ class ServedModels:
                 del self._subscriptions[key]
                 self._forget_unused(ReplicaSet.release)
 
-    def answers_with(self, release: str) -> bool:
+    def is_served(self, release: str) -> bool:
         """Whether the release with this id is served, or about to be."""
         versions = [served.weights for served in self._served.values()]
         return any(one.released and one.release is not None and one.release.id == release for one in versions)

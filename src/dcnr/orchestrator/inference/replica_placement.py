@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.memory import mb
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.session.recipe import ANSWERS
+from dcnr.session.recipe import INFERENCE
 
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
@@ -90,7 +90,7 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "quarantined by the community"
     if node.descriptor.peer in effects.nodes.distrusted:
         return "not trusted at the moment, because its results differ from those of others"
-    if ANSWERS not in node.capabilities.features:
+    if INFERENCE not in node.capabilities.features:
         return "too old to serve models, upgrade it"
     types = announced(node.capabilities.catalogue, node.capabilities.node_types)
     if types and not need.node_types <= types:

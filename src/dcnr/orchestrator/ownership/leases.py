@@ -14,7 +14,7 @@ from typing import Any
 
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
-from dcnr.membership.discovery import Candidate
+from dcnr.membership.discovery import DialTarget
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
@@ -85,9 +85,9 @@ class Leases:
             )
         )
 
-    def candidates(self) -> tuple[Candidate, ...]:
+    def candidates(self) -> tuple[DialTarget, ...]:
         """The other orchestrators on this store: a :class:`~dcnr.membership.discovery.Source`."""
-        return tuple(Candidate(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
+        return tuple(DialTarget(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
 
     def expired(self, peer: PeerId, patience_s: float) -> bool:
         """Whether another orchestrator has not renewed its lease for the lease duration plus ``patience_s``."""

@@ -123,7 +123,7 @@ class PipelineParallel(Strategy):
         return self._session.audits.wanted
 
     def is_confirmed(self, step: int) -> bool:
-        return self._twins.counts(step)
+        return self._twins.agree_on(step)
 
     def count_flops(self) -> None:
         session, state = self._session, self._session.state
@@ -160,7 +160,7 @@ class PipelineParallel(Strategy):
         return peer in self._session.hosting.replaced
 
     def why_unused(self, peer: PeerId, node: Node) -> str:
-        if peer in self._session.audits.wrong:
+        if peer in self._session.audits.excluded:
             return EXCLUDED
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
         if node.capabilities.numeric_class not in classes:

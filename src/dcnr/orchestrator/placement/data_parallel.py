@@ -16,7 +16,7 @@ from dcnr.model.memory import contributor_bytes
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.refusals import usable
-from dcnr.orchestrator.placement.search import updated
+from dcnr.orchestrator.placement.search import place_updaters
 from dcnr.session import shards
 
 ROUNDING_FLOPS, CODING_FLOPS, UPDATE_FLOPS = 600, 250, 1000
@@ -197,7 +197,7 @@ class StepEstimator:
 def step_estimator(problem: Problem, gradient_bits: int) -> StepEstimator | None:
     """The performance model for a problem with ``gradient_bits``; ``None`` if no PNode can update the whole model."""
     problem = replace(problem, gradient_bits=gradient_bits, weight_gradients="step")
-    placement = updated(problem, usable(problem)[0])
+    placement = place_updaters(problem, usable(problem)[0])
     if isinstance(placement, str):
         return None
     return StepEstimator(problem, (*dict.fromkeys(placement.spots.values()), *placement.standbys.values()))

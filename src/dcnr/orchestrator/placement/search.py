@@ -61,7 +61,7 @@ def solve(problem: Problem) -> Placement | str:
             unfit
             or f"no PNode is connected: start one with `dcnr pnode{portable}`, in a community with `dcnr join`, or wait for one to join"
         )
-    shared = updated(problem, here)
+    shared = place_updaters(problem, here)
     if isinstance(shared, Placement):
         return shared
     result = _pipeline(problem, here, unfit)
@@ -104,7 +104,7 @@ def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
     return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes)
 
 
-def updated(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
+def place_updaters(problem: Problem, here: Sequence[Candidate]) -> Placement | str:
     """Places data-parallel training: chooses an updater for the whole model and, if possible, a second one. Otherwise returns why the
     session has to be pipeline-parallel; '' = that needs no explanation."""
     whole = problem.training and problem.only is None

@@ -79,7 +79,7 @@ class Clients:
         self._serving = serving
         self._models = models
         self._followers = followers
-        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.answers_with)
+        self.releases = StoredReleases(effects, sessions, serving.evaluate, models.is_served)
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self._stand_ins: dict[tuple[NetworkId, str], Owner] = {}

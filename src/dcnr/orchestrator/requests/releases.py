@@ -63,11 +63,11 @@ class StoredReleases:
     """The releases of the store, as read from their shared log, and the handlers of requests about them."""
 
     def __init__(
-        self, effects: Effects, sessions: Sessions, evaluate: EvaluateByOperator, answers_with: Callable[[str], bool]
+        self, effects: Effects, sessions: Sessions, evaluate: EvaluateByOperator, is_served: Callable[[str], bool]
     ) -> None:
-        """``answers_with`` tells whether the release with an id is being served for inference."""
+        """``is_served`` tells whether the release with an id is being served for inference."""
         self._evaluate = evaluate
-        self._answers_with = answers_with
+        self._is_served = is_served
         self._effects = effects
         self._sessions = sessions
         self._state = Releases()
@@ -502,7 +502,7 @@ class StoredReleases:
             if users := self._users(id):
                 several = "s" * (len(users) > 1)
                 raise Refused(f"release {name!r} is in use: session{several} {', '.join(users)} began with it")
-            if self._answers_with(id):
+            if self._is_served(id):
                 raise Refused(f"release {name!r} is in use: it serves inference requests")
             for model, releases in self._state.promoted.items():
                 if releases[-1] == id:

@@ -88,7 +88,7 @@ class Failures:
             # A previous owner may have known who had failed first.
             mine = self._hosts.setdefault(step, host) == host
             if mine and session.audits.wanted and session.audits.leave_out(host):
-                session.effects.flows.start(self._go_on_without(host, step, vnode, reason))
+                session.effects.flows.start(self._place_elsewhere(host, step, vnode, reason))
             else:
                 session.effects.flows.start(self._fail(step, vnode, reason))
             return
@@ -100,14 +100,14 @@ class Failures:
         self._placing.new_failures.append((step, vnode))
         self._placing.roll_back()
 
-    async def _go_on_without(self, host: PeerId, step: int, vnode: VNodeId, reason: str) -> None:
+    async def _place_elsewhere(self, host: PeerId, step: int, vnode: VNodeId, reason: str) -> None:
         """Place the session on other PNodes. If they have no room, nobody can say whether they would fail as well."""
         session, steps = self._session, self._session.steps
         self._deciding = steps
         answer = await session.effects.planned(self._placing.problem(last_resort=True, together=True))
         self._deciding = None
         if isinstance(answer, str):
-            session.audits.wrong.discard(host)
+            session.audits.excluded.discard(host)
         else:
             self._placing.readmit_later()
         if not session.running or session.steps is not steps:

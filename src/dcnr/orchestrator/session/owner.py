@@ -15,7 +15,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorTrust
 from dcnr.orchestrator.audit.pipeline.audits import Audits
@@ -72,7 +72,7 @@ class Owner(Session):
         self.control = Control(self, placing)
         self.corrections = corrections = Corrections(self, placing, reports)
         microbatches = OpenMicrobatches(effects, id, self.batches)
-        context = Context(
+        context = AuditContext(
             effects=effects,
             auditors=auditors,
             log=self.log,
@@ -80,7 +80,7 @@ class Owner(Session):
             written=network,
             network=self.network,
             record=self.extended,
-            opens=microbatches,
+            microbatches=microbatches,
             peer_snapshots=self.peer_snapshots,
             session=corrections,
         )
@@ -200,7 +200,7 @@ class Owner(Session):
             return
         updates = peer in self.state.updaters
         hosted = tuple(v for v, s in self.state.placement.items() if s.peer == peer or updates)
-        if self.takeover is not None and self.takeover.goes_on_without(peer):
+        if self.takeover is not None and self.takeover.tolerate_loss(peer):
             return
         if peer in self.participants() and self.strategy.fail_over(peer, reason):
             return

@@ -83,7 +83,7 @@ class Session(ABC):
             emit=self.emit,
             active=lambda: self.active,
         )
-        self.checkpoints = Checkpoints(effects=effects, log=log, id=id, commits=commits, training=self)
+        self.checkpoints = Checkpoints(effects=effects, log=log, id=id, commits=commits, owner=self)
         self.peer_snapshots = PeerSnapshots(
             effects=effects,
             log=log,
@@ -91,7 +91,7 @@ class Session(ABC):
             network=self.network,
             commits=commits,
             checkpoints=self.checkpoints,
-            training=self,
+            owner=self,
         )
         self.hosting = Hosting(
             effects=effects,
@@ -194,7 +194,7 @@ class Session(ABC):
             base_step=base_step,
             window=self.state.window,
             twins=self.state.twins,
-            counts=self.strategy.is_confirmed,
+            is_confirmed=self.strategy.is_confirmed,
             audited=self.strategy.completes_non_finite,
         )
         self.times = self.steps.times

@@ -55,11 +55,11 @@ class Takeover:
         log: SessionLog,
         id: SessionId,
         hosts: Mapping[PeerId, Incarnation],
-        shelf_token: str = "",
+        snapshot_token: str = "",
     ) -> None:
         patience_s = max(effects.limits.red_after_s, effects.started_at + effects.limits.recover_wait_s - effects.now)
         self.adoption = Adoption(waiting=set(hosts), until=Instant(effects.now + patience_s))
-        self._effects, self._log, self._id, self._hosts, self._shelf_token = effects, log, id, hosts, shelf_token
+        self._effects, self._log, self._id, self._hosts, self._snapshot_token = effects, log, id, hosts, snapshot_token
         self._one_is_enough = log.state.two_updaters
         self._then: Callable[[bool], None] = lambda accepted: None
 
@@ -90,7 +90,7 @@ class Takeover:
         self.adoption.waiting.clear()
         then(accepted)
 
-    def goes_on_without(self, peer: PeerId) -> bool:
+    def tolerate_loss(self, peer: PeerId) -> bool:
         """Handle a lost PNode. Returns whether it is one of two updaters, so that the takeover goes on with the other one."""
         if not self._one_is_enough or peer not in self._hosts:
             return False
@@ -111,7 +111,7 @@ class Takeover:
                 token=self._effects.token(f"objects/{self._id}/read"),
                 authority=self._log.state.authority,
                 batched=not self._log.state.twins,
-                shelf_token=self._shelf_token,
+                shelf_token=self._snapshot_token,
             )
             self._effects.send(peer, message)
 
@@ -120,7 +120,7 @@ class Takeover:
         nodes = [self._effects.nodes.get(peer) for peer in self._hosts]
         here = all(node is not None and (node.usable or node.gone) for node in nodes)
         lost = [peer for peer, incarnation in self._hosts.items() if self._effects.nodes.is_lost(peer, incarnation)]
-        if here and not all(map(self.goes_on_without, lost)):
+        if here and not all(map(self.tolerate_loss, lost)):
             self._end(False)
 
     def link_up(self, peer: PeerId) -> None:

@@ -33,9 +33,9 @@ class Checkpoints(Snapshots[Checkpoint]):
     """Schedules a session's checkpoints, one at a time, and commits each when all its states are in the store."""
 
     def __init__(
-        self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, training: SnapshotOwner
+        self, *, effects: Effects, log: SessionLog, id: SessionId, commits: Commits, owner: SnapshotOwner
     ) -> None:
-        super().__init__(effects=effects, log=log, id=id, commits=commits, training=training, vnodes=commits.stateful)
+        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=commits.stateful)
         self.full = ""
         """Why the store refuses objects of this session; '' = it accepts them."""
         self.busy = False

@@ -49,14 +49,14 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         network: Network,
         commits: Commits,
         checkpoints: Checkpoints,
-        training: SnapshotOwner,
+        owner: SnapshotOwner,
     ) -> None:
         updating = tuple(v for v in network.vnodes if network.uses(v))
-        super().__init__(effects=effects, log=log, id=id, commits=commits, training=training, vnodes=updating)
+        super().__init__(effects=effects, log=log, id=id, commits=commits, owner=owner, vnodes=updating)
         self.newest: RestorePoint | None = None
         self._checkpoints = checkpoints
         checkpoints.on_commit = self._overtaken
-        optimizer, delay = training.recipe.optimizer, training.recipe.delay
+        optimizer, delay = owner.recipe.optimizer, owner.recipe.delay
         self._bytes = {
             v: state_bytes(network, [v], optimizer=optimizer.kind, momentum=optimizer.momentum, delay=delay)
             for v in updating

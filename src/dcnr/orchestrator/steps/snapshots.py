@@ -81,7 +81,7 @@ class Snapshots(ABC, Generic[S]):
         log: SessionLog,
         id: SessionId,
         commits: Commits,
-        training: SnapshotOwner,
+        owner: SnapshotOwner,
         vnodes: Collection[VNodeId],
     ) -> None:
         self.wanted = False
@@ -90,7 +90,7 @@ class Snapshots(ABC, Generic[S]):
         self._log = log
         self._id = id
         self._commits = commits
-        self._owner = training
+        self._owner = owner
         self._vnodes = vnodes
         self._current: S | None = None
         self._hold = 0

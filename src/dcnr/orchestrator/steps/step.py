@@ -61,10 +61,10 @@ class StepMachine:
         base_step: int,
         window: int,
         twins: Collection[PeerId] = (),
-        counts: Callable[[int], bool] = lambda step: True,
+        is_confirmed: Callable[[int], bool] = lambda step: True,
         audited: bool = False,
     ) -> None:
-        """``twins``: the hosts that have a twin, which must finish each microbatch too. ``counts``: whether the results of a complete step
+        """``twins``: the hosts that have a twin, which must finish each microbatch too. ``is_confirmed``: whether the results of a complete step
         are accepted. ``audited``: hosts complete a step with non-finite numbers as well, so that it can be audited."""
         self.recipe = recipe
         self.window = window
@@ -79,7 +79,7 @@ class StepMachine:
         self._done_before = done_before(segments)
         self._late: set[tuple[int, int, int]] = set()
         """(segment, step, microbatch) that are done, but were not reported yet."""
-        self._counts = counts
+        self._is_confirmed = is_confirmed
         self._audited = audited
         self._costs = {c.node_id: (i, c.weight) for i, c in enumerate(network.definition.costs)}
         self._weights = tuple(c.weight for c in network.definition.costs)
@@ -299,7 +299,7 @@ class StepMachine:
         """Removes and returns the steps that have just been completed, ascending. A step with non-finite numbers is never done."""
         finished = []
         while (known := self._steps.get(self.done_step + 1)) is not None:
-            if len(known.updated) < len(self.updating) or not self._counts(self.done_step + 1):
+            if len(known.updated) < len(self.updating) or not self._is_confirmed(self.done_step + 1):
                 break
             if len(known.losses) < len(self._weights) * self.recipe.microbatches or known.not_finite:
                 break

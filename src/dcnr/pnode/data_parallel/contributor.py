@@ -272,7 +272,7 @@ class ContributorSession:
 
     async def _load(self, process: ModelProcess) -> None:
         while (weights := self._next_weights(process)) is not None:
-            slices = self._reading = tuple(each.sha256 for each in weights.slices)
+            shards = self._reading = tuple(each.sha256 for each in weights.slices)
             earlier = None
             if weights.complete:
                 for each in self._steps.values():
@@ -283,12 +283,12 @@ class ContributorSession:
                         definition=self.ticket.definition.decode(),
                         record=self.ticket.record.decode(),
                         step=weights.step,
-                        weights=slices,
+                        weights=shards,
                     )
                 )
                 earlier = opened.earlier
             else:
-                await process.change(tasks.ApplyUpdate(step=weights.step, slices=slices))
+                await process.change(tasks.ApplyUpdate(step=weights.step, slices=shards))
             self._report_due = True
             process.set_weights(weights.version, weights.step, earlier)
         self._loading, self._reading = False, ()

@@ -162,8 +162,8 @@ class ShardExchange:
         parts = tuple((each.sha256, microbatches(each.microbatches, count) or ()) for each in order.summands)
         written: tasks.Written | tasks.Unusable | str = "it has nothing to add"
         if process is not None and parts:
-            slice, digests = order.summands[0].slice, tuple(each.digest for each in order.summands)
-            task = tasks.AddSlices(step=order.step, slice=slice, slices=order.slices, parts=parts, digests=digests)
+            index, digests = order.summands[0].slice, tuple(each.digest for each in order.summands)
+            task = tasks.AddSlices(step=order.step, slice=index, slices=order.slices, parts=parts, digests=digests)
             written = await process.run(task)
         if isinstance(written, str):
             self._ended(m.Outcome(number=order.number, failure=written))
@@ -174,9 +174,9 @@ class ShardExchange:
 
     # --- objects --------------------------------------------------------------------------------------------
 
-    def written(self, step: int, slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
+    def written(self, step: int, written: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
         """Registers the shards of a gradient sum that were written to the home, and returns their descriptions for the owner."""
-        shards = as_shards(slices)
+        shards = as_shards(written)
         self._sums |= {each.sha256: step for each in shards}
         return shards
 
@@ -214,5 +214,5 @@ def discard_received(session: SessionId) -> Effect:
     return Discard(session=tasks.shared(session), keep=(), guarded=True)
 
 
-def as_shards(slices: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
-    return tuple(m.Slice(sha256=each.sha256, size_bytes=each.size_bytes) for each in slices)
+def as_shards(written: Iterable[tasks.Written]) -> tuple[m.Slice, ...]:
+    return tuple(m.Slice(sha256=each.sha256, size_bytes=each.size_bytes) for each in written)

@@ -42,7 +42,7 @@ class _LocalSum:
     microbatches: set[int] = field(default_factory=set)
     written: bool = False
     """Whether the sum is closed and being written, so that no more gradients are added to it."""
-    slices: tuple[m.Slice, ...] = ()
+    shards: tuple[m.Slice, ...] = ()
     receipt: tuple[m.Signed, ...] = ()
     reported: bool = False
     """Whether the shards were reported to the owner since its newest ``Work`` message."""
@@ -106,7 +106,7 @@ class LocalStep:
                 m.Sum(
                     number=number,
                     microbatches=ranges(sorted(local_sum.microbatches)),
-                    slices=() if local_sum.reported else local_sum.slices,
+                    slices=() if local_sum.reported else local_sum.shards,
                     receipt=() if local_sum.reported else local_sum.receipt,
                 )
                 for number, local_sum in self._sums.items()
@@ -115,7 +115,7 @@ class LocalStep:
         )
         self._unreported = []
         for local_sum in self._sums.values():
-            local_sum.reported = bool(local_sum.slices)
+            local_sum.reported = bool(local_sum.shards)
         return report
 
     # --- forgetting -----------------------------------------------------------------------------------------
@@ -227,7 +227,7 @@ class LocalStep:
         squares, identity = tuple(signable(self._computed[n].squares) for n in numbers), self._identity
         task = tasks.WriteSum(step=work.step, slices=work.slices, digests=identity is not None)
         written: tasks.Sliced = await process.run(task)
-        local_sum.slices = self._exchange.written(work.step, written.slices)
+        local_sum.shards = self._exchange.written(work.step, written.slices)
         if identity is not None:
             receipt = SumReceipt(
                 peer=identity.peer,

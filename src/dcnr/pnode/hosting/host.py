@@ -77,7 +77,7 @@ class Host(Assignment):
                 self.receipts.settled(step)
                 self.snapshots.settled(step)
             case m.Marked(step=step):
-                self.snapshots.marked(step)
+                self.snapshots.peer_snapshot_complete(step)
             case m.Committed(step=step):
                 self.snapshots.committed(step)
                 self.reports.committed(step)

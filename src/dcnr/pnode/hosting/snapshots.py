@@ -123,7 +123,7 @@ class SnapshotWriter:
         self._committed = max(self._committed, step)
         self._discard()
 
-    def marked(self, step: int) -> None:
+    def peer_snapshot_complete(self, step: int) -> None:
         """Drops the plan and objects that the complete peer snapshot of ``step`` makes obsolete."""
         self._forget(step)
         self.stored.pop(step, None)

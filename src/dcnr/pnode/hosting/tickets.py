@@ -364,7 +364,7 @@ class Hosts(dict[SessionId, Host]):
 
     # --- replicas of peer snapshots -------------------------------------------------------------------------
 
-    def guard(self, peer: PeerId, message: m.Guard) -> None:
+    def hold_replicas(self, peer: PeerId, message: m.Guard) -> None:
         """Becomes a replica holder of the session's peer snapshots, unless the request comes from an older owner."""
         session, epoch = message.session, message.epoch
         if (
@@ -377,7 +377,7 @@ class Hosts(dict[SessionId, Host]):
             self._replicas_held[session] = epoch
             self._out.append(Admit(session=session, token=message.token))
 
-    def marked(self, peer: PeerId, message: m.Marked) -> None:
+    def peer_snapshot_complete(self, peer: PeerId, message: m.Marked) -> None:
         """Handles a complete peer snapshot: deletes the older replicas and the host's own older states."""
         session, epoch = message.session, message.epoch
         if peer not in self._links.orchestrators() or self._fence.refuses(peer, session, epoch):

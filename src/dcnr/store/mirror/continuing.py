@@ -65,11 +65,11 @@ async def _continue(store: Store, lineage: Lineage, peer: PeerId, tell: Callable
 
 
 async def _age(store: Store) -> str:
-    hint = await read(store, markers.COPIED) or b""
+    stamp = await read(store, markers.COPIED) or b""
     what = "steps, sessions, datasets, releases, members, exclusions and charters"
-    if not hint.isdigit():
+    if not stamp.isdigit():
         return f"The copy was never complete, so any {what} may be missing"
-    when = datetime.fromtimestamp(int(hint), UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    when = datetime.fromtimestamp(int(stamp), UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     return f"It has everything up to {when}. Later {what} may be missing"
 
 

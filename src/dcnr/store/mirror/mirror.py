@@ -23,7 +23,7 @@ _LISTING_SHARE = 0.005
 """Largest share of the time that is spent on listing a large store."""
 _PAUSE_MOST_S = 30.0
 _RELIST_S = 300.0
-_HINT_S = 60.0
+_FRESHNESS_S = 60.0
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -70,7 +70,7 @@ class Mirror:
         self._stopped: set[_Lane] = set()
         """The lanes whose last round could not use the mirror."""
         self._opening: asyncio.Task[Store] | None = None
-        self._freshness_written = -_HINT_S, -1
+        self._freshness_written = -_FRESHNESS_S, -1
         """Loop time at which the mirror's freshness timestamp was last written, and the bytes copied by then."""
 
     async def reach(self, *, create: bool) -> None:
@@ -177,7 +177,7 @@ class Mirror:
         """Write the time up to which the mirror is complete, so that a failover can report how old it is."""
         now, state = asyncio.get_running_loop().time(), self.state()
         if state.behind_s >= 0 and (
-            now > self._freshness_written[0] + _HINT_S or state.copied_bytes != self._freshness_written[1]
+            now > self._freshness_written[0] + _FRESHNESS_S or state.copied_bytes != self._freshness_written[1]
         ):
             self._freshness_written = now, state.copied_bytes
             await mirror.put_hint(markers.COPIED, str(int(self._unix_s() - state.behind_s)).encode())

@@ -29,7 +29,7 @@ class CallMonitor:
     def __init__(self, channel: Any, limits: Limits) -> None:
         self.silent = ""
         self._loop = asyncio.get_running_loop()
-        self._line = ConnectionState(limits, self._now(), peer_acks=True)
+        self._state = ConnectionState(limits, self._now(), peer_acks=True)
         self._uploads: list[ConnectionState] = []
         self._check = channel.unary_unary(
             _METHOD, health_pb2.HealthCheckRequest.SerializeToString, health_pb2.HealthCheckResponse.FromString
@@ -43,7 +43,7 @@ class CallMonitor:
     async def over(self, call: Any) -> AsyncIterator[None]:
         """Cancel ``call`` if the server is silent for too long."""
         if not self._calls:
-            self._line.tick(self._now())  # Nothing was expected since the last call.
+            self._state.tick(self._now())  # Nothing was expected since the last call.
             self._schedule_tick()
         self._calls.append(call)
         try:
@@ -64,8 +64,8 @@ class CallMonitor:
 
     def heard(self) -> None:
         """Record that a message of any call has arrived."""
-        for line in (self._line, *self._uploads):
-            line.heard(self._now())
+        for state in (self._state, *self._uploads):
+            state.heard(self._now())
 
     async def _stop_checks(self) -> None:
         if self._timer is not None:
@@ -82,7 +82,7 @@ class CallMonitor:
         self._timer = self._loop.call_later(self._limits.heartbeat_interval_s, self._tick)
 
     def _tick(self) -> None:
-        self.silent = self.silent or self._line.tick(self._now())[1]
+        self.silent = self.silent or self._state.tick(self._now())[1]
         if self.silent:
             for call in self._calls:
                 call.cancel()
@@ -103,4 +103,4 @@ class CallMonitor:
                 return
         finally:
             check.cancel()
-        self._line.heard(self._now())
+        self._state.heard(self._now())

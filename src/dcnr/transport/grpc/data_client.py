@@ -30,7 +30,7 @@ from dcnr.transport.grpc.downloads import DownloadAcks
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.interrupted import Interrupted
 from dcnr.transport.grpc.presigned import fetch
-from dcnr.transport.grpc.progress import Progress
+from dcnr.transport.grpc.progress import TransferProgress
 from dcnr.transport.grpc.transport import decoded, serialize
 from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 from dcnr.transport.grpc.uploads import OutgoingObject, read, send
@@ -60,7 +60,7 @@ class DataClient:
     ) -> None:
         """Create a client. ``pacer`` throttles uploads, ``down`` downloads. Uploads to PNodes share ``uplink`` with this process's server."""
         self._uplink = uplink or Uplink(limits)
-        self._uploads = Interrupted[tuple[str, Progress]](limits)
+        self._uploads = Interrupted[tuple[str, TransferProgress]](limits)
         """Interrupted uploads that can be resumed, each with its name and progress."""
         self._downloads = Interrupted[_PartialDownload](limits)
         self._resolve = resolve
@@ -73,7 +73,7 @@ class DataClient:
         self._given_up: list[_Channel] = []
         """Connections on which a service was silent, until their last calls have ended."""
         self._closed = False
-        self._indirect: dict[str, _Backoff] = {}
+        self._indirect: dict[str, _DirectReadBackoff] = {}
         """Backoff for each service whose newest presigned URL could not be read from here."""
         self._pnodes: set[str] = set()
         """Addresses of other PNodes. At all others, only an orchestrator is accepted."""
@@ -99,7 +99,7 @@ class DataClient:
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
         """Fetch examples: one tensor of shape [examples, ...] per column of ``ref``, each checked against its sha256."""
-        progress = Progress()
+        progress = TransferProgress()
         return await self._retried(
             peer, lambda address, left_s: self._rows(address, ref, left_s, progress), progress=progress
         )
@@ -123,7 +123,7 @@ class DataClient:
                     length_s = self._limits.direct_retry_first_s
                     if pause is not None:
                         length_s = min(2 * pause.length_s, self._limits.direct_retry_most_s)
-                    self._indirect[at] = _Backoff(until=loop.time() + length_s, length_s=length_s)
+                    self._indirect[at] = _DirectReadBackoff(until=loop.time() + length_s, length_s=length_s)
                     logger.info("%s is read through the data service for %.0f s: %s", download.key, length_s, error)
                 else:
                     self._indirect.pop(at, None)
@@ -383,7 +383,9 @@ class DataClient:
             finally:
                 call.cancel()
 
-    async def _rows(self, address: str, ref: RowsRef, left_s: float, progress: Progress) -> tuple[TensorRef, ...]:
+    async def _rows(
+        self, address: str, ref: RowsRef, left_s: float, progress: TransferProgress
+    ) -> tuple[TensorRef, ...]:
         assert self._table is not None, "rows need a table to put tensors into"
         columns: list[tuple[TensorRef, Any]] = []
         view = memoryview(b"")
@@ -436,7 +438,7 @@ class DataClient:
         peer: PeerId | None,
         attempt: Callable[[str, float], Awaitable[_T]],
         again: tuple[type[DCNRError], ...] = (Unreachable, StoreUnavailable),
-        progress: Progress | None = None,
+        progress: TransferProgress | None = None,
         address: str = "",
     ) -> _T:
         """Run ``attempt``, and retry it with backoff after the errors in ``again``. ``address``: of another PNode."""
@@ -537,7 +539,7 @@ class _Channel:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Backoff:
+class _DirectReadBackoff:
     """Backoff after a failed direct read: no presigned URL of the service is used ``until`` this loop time."""
 
     until: float
@@ -552,7 +554,7 @@ class _PartialDownload:
     sha256: str
     token: str
     content: io.BytesIO = field(default_factory=io.BytesIO)
-    progress: Progress = field(default_factory=Progress)
+    progress: TransferProgress = field(default_factory=TransferProgress)
 
 
 class _DirectReadFailed(Exception):

@@ -216,7 +216,7 @@ class Link:
         self.begun = terms.here
         """A partly received tensor, whose transfer may resume on the next link."""
         self._loop = asyncio.get_running_loop()
-        self.line = ConnectionState(limits, Instant(self._loop.time()), peer_acks=terms.alive)
+        self.state = ConnectionState(limits, Instant(self._loop.time()), peer_acks=terms.alive)
         self._bundles = terms.bundles
         self._pace = pace
         self._allowance = allowance
@@ -302,7 +302,7 @@ class Link:
             elif self._over.is_set() and not self._control:
                 await self._stream.write(link_pb2.Frame(bye=link_pb2.Bye(reason=self._bye or "")).SerializeToString())
                 return
-            elif (self._control or self._tensors) and (self._over.is_set() or self.line.has_room()):
+            elif (self._control or self._tensors) and (self._over.is_set() or self.state.has_room()):
                 await (self._write_piece() if self._control else self._write_chunk())
             else:
                 self._wake.clear()
@@ -313,16 +313,16 @@ class Link:
             self._pace.up.count(len(frame))
         else:
             await self._pace.up.take(len(frame))
-        self.line.wrote(self._now())
+        self.state.wrote(self._now())
         await self._stream.write(frame)
 
     @property
     def _piece_bytes(self) -> int:
-        return min(self.line.piece_bytes, self._pace.up.piece_bytes)
+        return min(self.state.piece_bytes, self._pace.up.piece_bytes)
 
     def _passes_whole(self, frame: bytes) -> bool:
         """Whether a control frame is sent unsplit: it is small enough not to block others, or the peer does not support pieces."""
-        return not self.line.peer_acks or (self._control_offset == 0 and len(frame) <= self.line.piece_bytes)
+        return not self.state.peer_acks or (self._control_offset == 0 and len(frame) <= self.state.piece_bytes)
 
     def _next_whole(self) -> bytes:
         """Pop the next control frame, bundled with those behind it as long as they fit into one piece."""
@@ -330,7 +330,7 @@ class Link:
         size = len(frames[0])
         while self._bundles and self._control and len(frames) < BUNDLED_MOST:
             size += len(self._control[0])
-            if size > self.line.piece_bytes:
+            if size > self.state.piece_bytes:
                 break
             frames.append(self._control.popleft())
         return (
@@ -346,7 +346,7 @@ class Link:
         if last:
             self._control.popleft()
             self._control_offset = 0
-        piece = link_pb2.Piece(last=last, answer=self.line.sent(self._now(), len(data)), data=data)
+        piece = link_pb2.Piece(last=last, answer=self.state.sent(self._now(), len(data)), data=data)
         await self._put(link_pb2.Frame(piece=piece).SerializeToString(), urgent=False)
 
     async def _write_chunk(self) -> None:
@@ -359,7 +359,7 @@ class Link:
             frame=tensor.number,
             offset=start,
             last=tensor.unwanted or tensor.offset == len(tensor.data),
-            answer=self.line.sent(self._now(), len(data)),
+            answer=self.state.sent(self._now(), len(data)),
             cut=tensor.unwanted,
         )
         if tensor.begins:
@@ -402,7 +402,7 @@ class Link:
                 return
             if self._over.is_set():
                 continue
-            self.line.heard(self._now())
+            self.state.heard(self._now())
             if not self._within_rate_limit(1):
                 continue
             await self._pace.down.take(len(data))
@@ -466,9 +466,9 @@ class Link:
             self._wake.set()
 
     def _take_keepalive(self, alive: link_pb2.Alive) -> None:
-        self.line.arrived(self._now(), alive.read_bytes)
+        self.state.arrived(self._now(), alive.read_bytes)
         if alive.answer:
-            self.line.ping_echoed(self._now(), alive.answer)
+            self.state.ping_echoed(self._now(), alive.answer)
         if alive.question:
             self._ping_echo, self._keepalive_due = alive.question, True
         if self._outgoing is not None and self._outgoing.number == alive.unwanted:
@@ -515,7 +515,7 @@ class Link:
         if self._events.check_frame(self.remote.peer, frame) is not None:
             # The state machine answers from the header (handle 0): stale, duplicate, no ticket yet, or refused.
             self._events.received(self.remote.peer, self.remote.incarnation, frame)
-            if self.line.peer_acks and not chunk.last:
+            if self.state.peer_acks and not chunk.last:
                 self._unwanted = chunk.frame
                 self._keepalive_due = True
                 self._wake.set()
@@ -561,12 +561,12 @@ class Link:
 
     def _tick(self) -> None:
         """Run every heartbeat interval: end the link if the peer is silent, and schedule a keepalive or ping if one is due."""
-        due, silent = self.line.tick(self._now())
+        due, silent = self.state.tick(self._now())
         if silent:
             self.fell_silent()
             self.end(silent)
             return
-        self._ping = self.line.next_ping(self._now()) or self._ping
+        self._ping = self.state.next_ping(self._now()) or self._ping
         if due or self._ping:
             self._keepalive_due = True
             self._wake.set()

@@ -133,11 +133,11 @@ class LinkHub:
             self._spawn(self._check_members(), "check members")
 
     def _connection_speeds(self) -> tuple[LineSpeed, ...]:
-        lines = {peer: link.line for peer, link in self._links.items()} | {PeerId(""): self.uplink.measured}
+        states = {peer: link.state for peer, link in self._links.items()} | {PeerId(""): self.uplink.measured}
         return tuple(
-            LineSpeed(peer=peer, round_trip_s=line.round_trip_s, bytes_per_s=line.bytes_per_s, saturated=line.saturated)
-            for peer, line in lines.items()
-            if line.round_trip_s
+            LineSpeed(peer=peer, round_trip_s=each.round_trip_s, bytes_per_s=each.bytes_per_s, saturated=each.saturated)
+            for peer, each in states.items()
+            if each.round_trip_s
         )
 
     async def _check_members(self) -> None:

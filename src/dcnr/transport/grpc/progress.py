@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True, kw_only=True)
-class Progress:
+class TransferProgress:
     """The bytes that a transfer has delivered, shared by all its attempts."""
 
     arrived: int = 0

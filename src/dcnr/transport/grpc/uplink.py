@@ -23,8 +23,8 @@ class Uplink:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.line = ConnectionState(limits, Instant(0.0), peer_acks=True)
-        self._before = self.line
+        self.state = ConnectionState(limits, Instant(0.0), peer_acks=True)
+        self._before = self.state
         """The estimate from before the last idle pause, or an earlier one that saturated the uplink."""
         self._in_flight: Counter[ConnectionWindow] = Counter()
         """Bytes in flight, by connection."""
@@ -36,27 +36,27 @@ class Uplink:
     @property
     def measured(self) -> ConnectionState:
         """The best estimate of the uplink's speed: the current one, unless only the previous one saturated the uplink."""
-        return self._before if self._before.saturated and not self.line.saturated else self.line
+        return self._before if self._before.saturated and not self.state.saturated else self.state
 
     def wake(self) -> None:
         """Restart the measurement after an idle pause, because the receivers may be others. Call it before sizing a piece."""
         if not self._in_flight and _now() - self._used_at > self._limits.uplink_pause_s:
             self._before, self._arrived, self._used_at = self.measured, 0, _now()
-            self.line = ConnectionState(self._limits, _now(), peer_acks=True)
+            self.state = ConnectionState(self._limits, _now(), peer_acks=True)
 
     async def begin(self, window: ConnectionWindow, size: int, *, last: bool) -> None:
         """Wait until the shared window has room, and count ``size`` bytes of a connection as in flight."""
         async with self._turn:
-            while not self.line.has_room():
+            while not self.state.has_room():
                 self._changed.clear()
                 try:
                     async with asyncio.timeout(self._limits.uplink_pause_s):
                         await self._changed.wait()
                 except TimeoutError:  # Receivers that are silent must not stop the others.
-                    self.line.lost(self._in_flight.total())
+                    self.state.lost(self._in_flight.total())
                     self._in_flight.clear()
             self._in_flight[window] += size
-            self.line.sent(_now(), size, ask=not last)
+            self.state.sent(_now(), size, ask=not last)
 
     def ended(self, window: ConnectionWindow, size: int, *, arrived: bool) -> None:
         """Record that ``size`` bytes of a connection are no longer in flight: they have arrived or are lost."""
@@ -69,9 +69,9 @@ class Uplink:
         self._used_at = _now()
         if arrived:
             self._arrived += size
-            self.line.arrived(_now(), self._arrived)
+            self.state.arrived(_now(), self._arrived)
         else:
-            self.line.lost(size)
+            self.state.lost(size)
         self._changed.set()
 
 
@@ -79,7 +79,7 @@ class ConnectionWindow:
     """The send window of all transfers on one connection, whose speed it remembers. ``uplink``: the window shared with other connections."""
 
     def __init__(self, limits: Limits, uplink: Uplink | None = None) -> None:
-        self._line = ConnectionState(limits, _now(), peer_acks=True)
+        self._state = ConnectionState(limits, _now(), peer_acks=True)
         self._most_bytes = limits.object_chunk_bytes
         self._uplink = uplink
         self._arrived = 0
@@ -89,30 +89,30 @@ class ConnectionWindow:
     def piece_bytes(self) -> int:
         """Returns the size for the next piece of an object."""
         if self._uplink is None:
-            return min(self._line.piece_bytes, self._most_bytes)
+            return min(self._state.piece_bytes, self._most_bytes)
         self._uplink.wake()
-        return min(self._line.piece_bytes, self._uplink.line.piece_bytes, self._most_bytes)
+        return min(self._state.piece_bytes, self._uplink.state.piece_bytes, self._most_bytes)
 
     async def begin(self, size: int, *, last: bool) -> None:
         """Wait until a piece of ``size`` bytes may be sent. It must be acknowledged, unless it is the ``last`` one of an upload: the
         receiver then reports that the object is stored."""
         async with self._turn:
-            while not self._line.has_room():
+            while not self._state.has_room():
                 self._changed.clear()
                 await self._changed.wait()
             if self._uplink is not None:
                 await self._uplink.begin(self, size, last=last)
-            self._line.sent(_now(), size, ask=not last)
+            self._state.sent(_now(), size, ask=not last)
 
     def arrived(self, size: int) -> None:
         """Record that ``size`` more bytes were acknowledged."""
         self._arrived += size
-        self._line.arrived(_now(), self._arrived)
+        self._state.arrived(_now(), self._arrived)
         self._ended(size, arrived=True)
 
     def lost(self, size: int) -> None:
         """Record that ``size`` bytes will never be acknowledged."""
-        self._line.lost(size)
+        self._state.lost(size)
         self._ended(size, arrived=False)
 
     def _ended(self, size: int, *, arrived: bool) -> None:

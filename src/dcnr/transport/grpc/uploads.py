@@ -23,7 +23,7 @@ from dcnr.runtime.ports import Content, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.generated import services_pb2
-from dcnr.transport.grpc.progress import Progress
+from dcnr.transport.grpc.progress import TransferProgress
 from dcnr.transport.grpc.transport import BROKEN
 from dcnr.transport.grpc.uplink import ConnectionWindow
 
@@ -37,7 +37,7 @@ class OutgoingObject:
     key: str
     token: str
     data: Content
-    progress: Progress = field(default_factory=Progress)
+    progress: TransferProgress = field(default_factory=TransferProgress)
     name: str = field(default_factory=lambda: secrets.token_hex(16))
     all_sent: bool = False
     """Whether the last byte was sent, so that the receiver may have stored the object."""
@@ -55,7 +55,7 @@ async def send(
     """Send the bytes that the receiver does not have yet, and end ``call``. ``monitor`` and ``window`` are those of its connection. Raises
     the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
     loop = asyncio.get_running_loop()
-    line = ConnectionState(limits, Instant(loop.time()), peer_acks=True)
+    state = ConnectionState(limits, Instant(loop.time()), peer_acks=True)
     begun = asyncio.Event()
     sent = arrived = 0  # Bytes that the receiver will have and has, those from before this call included.
     silent = ""
@@ -63,7 +63,7 @@ async def send(
 
     def tick() -> None:
         nonlocal silent, timer
-        silent = line.tick(Instant(loop.time()))[1]
+        silent = state.tick(Instant(loop.time()))[1]
         if silent:
             call.cancel()
         timer = loop.call_later(limits.heartbeat_interval_s, tick)
@@ -94,7 +94,7 @@ async def send(
     writing = asyncio.create_task(write(), name=f"upload {upload.key}")
     writing.add_done_callback(lambda _: call.cancel() if failure() is not None else None)
     try:
-        with monitor.covering(line):
+        with monitor.covering(state):
             while (answer := await transport.read(call)) is not transport.EOF:
                 monitor.heard()
                 if answer.error:

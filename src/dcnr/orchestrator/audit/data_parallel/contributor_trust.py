@@ -13,7 +13,7 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, TRAINING_FLOPS
-from dcnr.orchestrator.audit.pipeline.audit import Wrong
+from dcnr.orchestrator.audit.pipeline.audit import WrongResult
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
 from dcnr.orchestrator.session.session import Session
@@ -172,16 +172,16 @@ class ContributorTrust:
         self._all_until = step
         wrong = self._wrong(peers, step, "it is not finite, and not all sums of gradients before it were audited")
         since = min(self._unaudited[peer].since for peer in peers)
-        self._corrections.wrong(replace(wrong, unproven=since))
+        self._corrections.roll_back(replace(wrong, unproven=since))
         return True
 
-    def _wrong(self, peers: Sequence[PeerId], step: int, reason: str) -> Wrong:
+    def _wrong(self, peers: Sequence[PeerId], step: int, reason: str) -> WrongResult:
         """The rollback for wrong sums of ``peers``: to before their first unaudited steps or, if no such checkpoint is left, their newest."""
         session = self._session
         since = min((self._unaudited[peer].since or step for peer in peers if peer in self._unaudited), default=step)
         commits = [commit.step for commit in session.state.commits]
         before = max((each for each in commits if each < since), default=min(commits, default=0))
-        return Wrong(
+        return WrongResult(
             instance=session.state.instance,
             step=step,
             base=RestorePoint(step=before, states={}),
@@ -190,12 +190,12 @@ class ContributorTrust:
             counted=min(map(self._first, peers)),
         )
 
-    def _exclude(self, peer: PeerId, wrong: Wrong | None) -> None:
-        self._session.audits.wrong.add(peer)
+    def _exclude(self, peer: PeerId, wrong: WrongResult | None) -> None:
+        self._session.audits.excluded.add(peer)
         if wrong is not None and wrong.unproven:
-            self._corrections.wrong(wrong)
+            self._corrections.roll_back(wrong)
         else:  # No wrong sum has counted.
-            self._corrections.use_again_later()
+            self._corrections.readmit_later()
 
     def begin(self) -> None:
         """Forget the unaudited steps after the base of a new placement, which are recomputed."""

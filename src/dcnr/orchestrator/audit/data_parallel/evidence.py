@@ -41,8 +41,8 @@ async def with_objects(
     """Have the weights and examples of a wrong sum uploaded to the store. Returns the evidence with them and their size, or without them if
     that fails. ``trusted`` is the receipt of the auditor that has the examples."""
     effects, (updater, weights), id = session.effects, published, shared(session.id)
-    slices = tuple(each.sha256 for each in weights.slices)
-    evidence = replace(evidence, weights=slices, behind=trusted.step - 1 - weights.step)
+    shards = tuple(each.sha256 for each in weights.slices)
+    evidence = replace(evidence, weights=shards, behind=trusted.step - 1 - weights.step)
     size_bytes = sum(each.size_bytes for each in weights.slices)
     failed = size_bytes > effects.limits.evidence_bytes or bool(evidence.given_otherwise())
 

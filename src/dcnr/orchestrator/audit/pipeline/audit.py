@@ -16,7 +16,7 @@ from dcnr.trust.verdict import AuditorOutcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wrong:
+class WrongResult:
     """A proven wrong result, or one of two contradictory ones. ``base``: the restore point before the interval."""
 
     instance: Instance
@@ -61,7 +61,7 @@ class Interval:
     """The hosts' receipts of the step before the interval, if that belongs to the same placement."""
     withdrawn: bool = False
     """Whether a rollback repeats the interval's steps, because a PNode was lost."""
-    wrong: Wrong | None = None
+    wrong: WrongResult | None = None
     answers: list[m.Signed] = field(default_factory=list)
     """The last receipts that the auditors have signed."""
     evidence: dict[PeerId, Sha256] = field(default_factory=dict)

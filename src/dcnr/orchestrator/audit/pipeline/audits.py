@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, Wrong
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, WrongResult
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
@@ -26,7 +26,7 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, WITHHELD, is_withheld,
 class Audits:
     """Entry point of a pipeline-parallel session's audits. Without a community there are no receipts, and it does nothing."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: AuditContext) -> None:
         self._context = context
         self._effects = context.effects
         self._auditors = context.auditors
@@ -52,9 +52,9 @@ class Audits:
         return self._context.wanted
 
     @property
-    def wrong(self) -> set[PeerId]:
+    def excluded(self) -> set[PeerId]:
         """PNodes that the session excludes."""
-        return self._findings.wrong
+        return self._findings.excluded
 
     @property
     def busy(self) -> bool:
@@ -109,7 +109,7 @@ class Audits:
         receipt = self._intervals.contradicted(peer, message)
         if receipt is None:
             return False
-        if peer in self.wrong:
+        if peer in self.excluded:
             return True  # The session is about to continue without it.
         interval = self._intervals.up_to(message.step)
         interval.first = message.step
@@ -117,7 +117,7 @@ class Audits:
             self._findings.accuse_of_storing(interval, peer, receipt, message.statement)
         self._auditors.settle([self._findings.work(interval, peer, peer, FAILED)])
         reason = f"PNode {peer[:12]} has stored another state of VNode {message.vnode} than it had computed"
-        self._session.wrong(self._findings.proven(interval, peer, message.step, reason))
+        self._session.roll_back(self._findings.proven(interval, peer, message.step, reason))
         return True
 
     def unusual(self, peer: PeerId, message: m.Unusual) -> None:
@@ -149,7 +149,7 @@ class Audits:
             self._findings.blame(state, sender.peer, peer)
             base = self._intervals.up_to(message.step).base
             reason = f"PNode {peer[:12]} has reported: {message.reason}"
-            self._session.wrong(Wrong(instance=state.instance, step=message.step, base=base, reason=reason))
+            self._session.roll_back(WrongResult(instance=state.instance, step=message.step, base=base, reason=reason))
         return True
 
     def audit_not_finite(self, step: int, reporter: PeerId, confirmed: Callable[[bool], None]) -> bool:
@@ -277,7 +277,7 @@ class Audits:
         if result != PASSED:
             self._findings.unproven.setdefault(peer, interval.first)
 
-    def _wrong(self, interval: Interval, fault: Wrong) -> None:
+    def _wrong(self, interval: Interval, fault: WrongResult) -> None:
         """Notes an interval's first wrong result. It is acted on when the interval is settled, so that the other audits finish."""
         interval.wrong = interval.wrong or fault
 
@@ -293,7 +293,7 @@ class Audits:
             intervals.settle(interval.kept.step, interval.hosts)
         self._auditors.settle(works)
         if interval.wrong is not None:
-            self._session.wrong(interval.wrong)
+            self._session.roll_back(interval.wrong)
         elif confirms and not interval.withdrawn and not intervals.ended:
             interval.confirmed(all(interval.results.get(host, ("",))[0] == PASSED for host in interval.hosts))
         self._session.settled()

@@ -8,9 +8,9 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
-from dcnr.orchestrator.audit.pipeline.audit import Interval, Wrong
+from dcnr.orchestrator.audit.pipeline.audit import Interval, WrongResult
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
@@ -26,7 +26,12 @@ class Disagreements:
     """Finds out whether a host or its twin is wrong, when they have signed different results of a step."""
 
     def __init__(
-        self, context: Context, checks: ReceiptChecks, findings: AuditFindings, intervals: Intervals, verdicts: Verdicts
+        self,
+        context: AuditContext,
+        checks: ReceiptChecks,
+        findings: AuditFindings,
+        intervals: Intervals,
+        verdicts: Verdicts,
     ) -> None:
         self._context = context
         self._effects = context.effects
@@ -122,7 +127,7 @@ class Disagreements:
         # The others cannot be blamed: see :meth:`Findings.blame`.
         paired = {peer: state.twins[peer].peer for peer in senders if peer in state.twins}
         for sender, its_twin in paired.items():
-            needed = [peer for peer in (sender, its_twin) if peer not in self._findings.wrong]
+            needed = [peer for peer in (sender, its_twin) if peer not in self._findings.excluded]
             here = [peer for peer in needed if self._intervals.has_signed(interval, peer)]
             if here != needed and not is_last:
                 return None
@@ -137,7 +142,7 @@ class Disagreements:
             if sender in here:
                 signed[sender] = outcomes[0].accounts[-1]
         if differences := contradictions(signed, silent={twin}):
-            self._session.wrong(self._findings.contradiction(interval, step, differences))
+            self._session.roll_back(self._findings.contradiction(interval, step, differences))
             return RETURNS
         withheld = [peer for peer in paired if peer not in signed]
         for peer in withheld:
@@ -145,7 +150,7 @@ class Disagreements:
         self._auditors.suspect(host, twin, *senders)
         names = " and ".join(peer[:12] for peer in withheld or senders)
         reason = f"PNodes {host[:12]} and {twin[:12]} have received different tensors, and it is unknown what {names} has sent"
-        self._session.wrong(Wrong(instance=state.instance, step=step, base=interval.base, reason=reason))
+        self._session.roll_back(WrongResult(instance=state.instance, step=step, base=interval.base, reason=reason))
         return RETURNS
 
     def _signed(self, interval: Interval, peer: PeerId, host: PeerId) -> AuditorOutcome | PeerId:
@@ -163,20 +168,20 @@ class Disagreements:
 
     def _dismiss(self, interval: Interval, wrong: PeerId, host: PeerId, what: str) -> PeerId:
         """Excludes a wrong PNode. Only a host causes a rollback, because nobody has used a twin's results."""
-        self._findings.wrong.add(wrong)
+        self._findings.excluded.add(wrong)
         if wrong != host:
-            self._session.use_again_later()
+            self._session.readmit_later()
             return wrong
         reason = f"PNode {wrong[:12]} {what}"
-        self._session.wrong(self._findings.proven(interval, wrong, interval.kept.step, reason))
+        self._session.roll_back(self._findings.proven(interval, wrong, interval.kept.step, reason))
         return RETURNS
 
     def _part(self, interval: Interval, host: PeerId, twin: PeerId, why: str) -> PeerId:
         """Separates a host and its twin and rolls back, because nobody can say which of the two is wrong."""
         self._findings.part(host, twin)
         reason = f"PNodes {host[:12]} and {twin[:12]} disagree, and {why}"
-        fault = Wrong(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)
-        self._session.wrong(fault)
+        fault = WrongResult(instance=interval.instance, step=interval.kept.step, base=interval.base, reason=reason)
+        self._session.roll_back(fault)
         return RETURNS
 
 

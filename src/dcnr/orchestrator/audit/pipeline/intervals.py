@@ -10,7 +10,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import Instance, PeerId, Sha256, VNodeId
 from dcnr.machine import Instant
 from dcnr.model.memory import edge_bytes
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.steps.commits import RestorePoint
@@ -30,7 +30,7 @@ KEPT_INTERVALS = WAITING_MOST + 2
 class Intervals:
     """The queue of a session's unsettled intervals, with their receipts. ``added`` is called when the next may be complete."""
 
-    def __init__(self, context: Context, checks: ReceiptChecks, added: Callable[[], None]) -> None:
+    def __init__(self, context: AuditContext, checks: ReceiptChecks, added: Callable[[], None]) -> None:
         self._context = context
         self._effects = context.effects
         self._log = context.log

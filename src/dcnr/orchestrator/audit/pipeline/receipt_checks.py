@@ -8,7 +8,7 @@ from math import inf, isfinite
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.network import Segment
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.session.recipe import step_loss
 from dcnr.trust.receipts import Account, ways
@@ -17,7 +17,7 @@ from dcnr.trust.receipts import Account, ways
 class ReceiptChecks:
     """Checks a session's receipts against its record, model, log, and the hosts' own reports."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: AuditContext) -> None:
         self._network = context.network
         self._record = context.record
         self._closed: dict[int, tuple[float, Mapping[VNodeId, float]]] = {}

@@ -33,7 +33,7 @@ class Recomputation:
         effects: Effects,
         audit: Audit,
         auditor: PeerId,
-        opens: OpenMicrobatches,
+        feed: OpenMicrobatches,
         then: Callable[[AuditorOutcome], None],
         doubted: int = 0,
     ) -> None:
@@ -42,7 +42,7 @@ class Recomputation:
         self.auditor = auditor
         self._effects = effects
         self._audit = audit
-        self._opens = opens
+        self._feed = feed
         self._then = then
         self._over = False
         self._keys = [
@@ -187,7 +187,7 @@ class Recomputation:
             step, microbatch = self._keys[self._opened]
             self._opened += 1
             received = audit.accounts[step - audit.interval.first].received
-            opened = self._opens.messages(audit.interval.state, step, microbatch).get(audit.host.peer)
+            opened = self._feed.messages(audit.interval.state, step, microbatch).get(audit.host.peer)
             if opened is not None:
                 self._effects.send(self.auditor, replace(opened, session=self.id, epoch=Epoch(0)))
             if received:

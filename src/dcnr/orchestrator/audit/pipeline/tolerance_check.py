@@ -29,7 +29,7 @@ class ToleranceCheck(Recomputation):
         effects: Effects,
         audit: Audit,
         auditor: PeerId,
-        opens: OpenMicrobatches,
+        feed: OpenMicrobatches,
         then: Callable[[AuditorOutcome], None],
         doubted: int = 0,
     ) -> None:
@@ -44,7 +44,7 @@ class ToleranceCheck(Recomputation):
             effects=effects,
             audit=replace(audit, accounts=audit.accounts[:1]),
             auditor=auditor,
-            opens=opens,
+            feed=feed,
             then=then,
             doubted=doubted,
         )

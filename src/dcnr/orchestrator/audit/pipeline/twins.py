@@ -13,7 +13,7 @@ from dataclasses import replace
 from dcnr.flow import Flows
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.audit.pipeline.disagreements import RETURNS
 from dcnr.orchestrator.placement.problem import Problem
@@ -75,7 +75,7 @@ def paired(problem: Problem, operators: Mapping[PeerId, str], now: Mapping[PeerI
 class Twins:
     """Compares the receipts of each host and its twin, and fails over between them. Without twins in the log it does nothing."""
 
-    def __init__(self, context: Context, audits: Audits, hosting: Hosting) -> None:
+    def __init__(self, context: AuditContext, audits: Audits, hosting: Hosting) -> None:
         self._effects = context.effects
         self._log = context.log
         self._id = context.id
@@ -118,7 +118,7 @@ class Twins:
         """The host of every twin."""
         return {spot.peer: host for host, spot in self.pairs.items()}
 
-    def counts(self, step: int) -> bool:
+    def agree_on(self, step: int) -> bool:
         """Whether all hosts and their twins agree about a step."""
         return all(step <= self._agreed.get(host, step) for host in self.pairs)
 

@@ -9,7 +9,7 @@ from math import isfinite
 
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.auditors import LATE_MOST, AuditorQuery
-from dcnr.orchestrator.audit.context import Context
+from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, TensorReceiver
 from dcnr.orchestrator.steps.tickets import tickets
 from dcnr.protocol import messages as m
@@ -28,7 +28,7 @@ AUDITORS_MOST = 4
 class Verdicts:
     """Runs single audits of a session to their verdicts."""
 
-    def __init__(self, context: Context, ended: Callable[[], bool]) -> None:
+    def __init__(self, context: AuditContext, ended: Callable[[], bool]) -> None:
         """``ended`` tells whether the session has ended."""
         self._context = context
         self._auditors = context.auditors
@@ -76,7 +76,7 @@ class Verdicts:
             if len(outcomes) >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
                 return self._undecided(audit, query)
             doubted = max((first_difference(audit.accounts, outcome.accounts) for outcome in outcomes), default=0)
-            if await auditors.ask(audit, query, self._context.opens, doubted, self._ended):
+            if await auditors.ask(audit, query, self._context.microbatches, doubted, self._ended):
                 continue
             if self._ended():
                 return UNAUDITED
@@ -92,7 +92,7 @@ class Verdicts:
         the PNode that is wrong and the auditor that found it, or two empty ids if nobody could decide."""
         doubted = audit.interval.kept.step
         while await self._auditors.ask(
-            audit, self._query(audit, twin.auditor, trusted=True), self._context.opens, doubted, is_pointless
+            audit, self._query(audit, twin.auditor, trusted=True), self._context.microbatches, doubted, is_pointless
         ):
             third = audit.outcomes[-1]
             if is_pointless():
