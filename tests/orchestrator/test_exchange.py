@@ -6,16 +6,22 @@ import hashlib
 import random
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, Sha256
+from dcnr.model.analysis import analyse
+from dcnr.model.templates import mlp
 from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
+from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.reduction import TreeReduction
 from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import joined
+from dcnr.session.log import SessionState, Spot
+from dcnr.session.recipe import Recipe
 
 SESSION, EPOCH = SessionId("s"), Epoch(1)
 
@@ -322,3 +328,20 @@ def test_who_reaches_nobody_keeps_nobody_else_waiting() -> None:
     while network.run_one(passing):
         pass
     assert {peer for peer, home in network.homes.items() if len(home) < 8} == {"p3"}
+
+
+def test_nobody_stores_a_checkpoint_as_an_updater_once_a_pipeline_is_logged():
+    """Weights may still be broadcast until the tickets of the pipeline are sent."""
+    host = Spot(peer=PeerId("host"), incarnation=Incarnation(boot=1, nonce="n"), worker=0, numeric_class="")
+    session = SimpleNamespace(
+        effects=SimpleNamespace(limits=LIMITS, nodes=SimpleNamespace(neighbour=None)),
+        network=analyse(mlp(4, [4], 4).definition()),
+        recipe=Recipe(steps=9, gradient_bits=8),
+        state=SessionState(placement={"linear_0": host}, data_parallel=True),
+        steps=SimpleNamespace(next_step=6),
+        checkpoints=SimpleNamespace(step_in_flight=3),
+    )
+    collectives = Collectives(session, lambda peer: True, lambda: None)
+    assert collectives.storing() == "host"
+    session.state = replace(session.state, data_parallel=False)
+    assert collectives.storing() is None

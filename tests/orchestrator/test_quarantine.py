@@ -10,7 +10,7 @@ import pytest
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Instant
-from dcnr.orchestrator.audit.pipeline.audit import WrongResult
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.pnode.activity import sentence
@@ -135,7 +135,7 @@ def test_a_session_waits_for_a_pnode_whose_results_it_does_not_trust(*, apart: b
     if apart:
         owner.effects.nodes.parted[frozenset({one, other})] = Instant(owner.effects.now + 20.0)
     else:
-        owner.audits.excluded.add(one)
+        owner.excluded.add(one)
     base = RestorePoint(step=0, states={})
     owner.corrections.roll_back(
         WrongResult(instance=owner.state.instance, step=1, base=base, reason="they contradict each other")

@@ -39,10 +39,8 @@ async def choose_generator(answers: Answers, *, tokens: int | None = None, train
         return None
     try:
         model = await answers.model()
-    except (
-        NotInThisVersion,
-        Refused,
-    ):  # The model cannot use a KV cache, or the orchestrator is too old to have replicas.
+    except (NotInThisVersion, Refused):
+        # The model cannot use a KV cache, or the orchestrator is too old to have replicas.
         return None
     return None if tokens is not None and (tokens > model.context or answers.reason) else model
 

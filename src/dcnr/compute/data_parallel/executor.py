@@ -185,9 +185,8 @@ class _OpenModel:
             named = dict(zip(self.whole.columns, columns, strict=True))
             passed = self.whole.forward_by(forward, named, task.valid_targets)
             self.whole.backward_by(backward)
-            if (
-                accounting.waiting.setdefault(task.microbatch, (run, finite))[0] != run
-            ):  # Another run has the same bits.
+            # Another run has the same bits.
+            if accounting.waiting.setdefault(task.microbatch, (run, finite))[0] != run:
                 self._each(lambda part: part.drop(task.step, [run], False))
         finally:
             with self._condition:

@@ -9,7 +9,7 @@ from typing import Protocol
 from dcnr.ids import PeerId, SessionId
 from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
-from dcnr.orchestrator.audit.pipeline.audit import WrongResult
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.pipeline.microbatches import OpenMicrobatches
 from dcnr.orchestrator.session_log import SessionLog
@@ -74,6 +74,8 @@ class AuditContext:
     """Returns the session's record, with later extensions."""
     microbatches: OpenMicrobatches
     peer_snapshots: PeerSnapshots
+    excluded: set[PeerId]
+    """The PNodes that the session excludes, to which audits add."""
     session: AuditedSession
 
     @property

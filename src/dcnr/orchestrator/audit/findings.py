@@ -9,7 +9,8 @@ from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.evidence import Accusation
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, WrongResult
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
@@ -33,8 +34,7 @@ class AuditFindings:
         self._context = context
         self._effects = context.effects
         self._auditors = context.auditors
-        self.excluded: set[PeerId] = set()
-        """PNodes that the session excludes: for wrong results, for repeated failures, or because of :data:`DOUBTS_MOST`."""
+        self.excluded = context.excluded
         self.unproven: dict[PeerId, int] = {}
         """The first step of each host that was not audited."""
         self._doubts: dict[PeerId, set[PeerId | Instance]] = {}

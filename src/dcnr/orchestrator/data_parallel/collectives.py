@@ -8,14 +8,16 @@ from dcnr.ids import PeerId
 from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
 from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import TrainingView
 from dcnr.session.shards import shard_count, sum_bytes, trained_values
 
 
 class Collectives:
     """The transfers of a data-parallel session, and the topology for its weight broadcast. Call :meth:`send` after every change."""
 
-    def __init__(self, session: Session, contributes: Callable[[PeerId], bool], advance: Callable[[], None]) -> None:
+    def __init__(
+        self, session: TrainingView, contributes: Callable[[PeerId], bool], advance: Callable[[], None]
+    ) -> None:
         self._session, self._contributes, self._advance = session, contributes, advance
         self.values = trained_values(session.network)
         self.shards = shard_count(self.values, session.effects.limits.shard_values)
@@ -56,7 +58,7 @@ class Collectives:
         def away(peer: PeerId) -> bool:
             return session.effects.nodes.usable(peer) is None and self._contributes(peer)
 
-        for peer, message in self.orders.messages(session.id, session.epoch, away):
+        for peer, message in self.orders.messages(session.id, session.state.epoch, away):
             if session.effects.nodes.usable(peer) is not None:
                 session.effects.send(peer, message)
 
@@ -66,7 +68,8 @@ class Collectives:
     def storing(self) -> PeerId | None:
         """The updater whose uplink is busy with a checkpoint, or soon will be."""
         steps, step = self._session.steps, self._session.checkpoints.step_in_flight
-        return self.updaters()[0] if steps is not None and 0 < step < steps.next_step - 1 else None
+        in_flight = steps is not None and 0 < step < steps.next_step - 1
+        return next(iter(self.updaters()), None) if in_flight else None  # There is none once a pipeline is logged.
 
     def reachable(self, peer: PeerId) -> bool:
         if peer not in self._reachable:

@@ -9,7 +9,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json
 from dcnr.orchestrator.data_parallel.load_balancing import Throughput
 from dcnr.orchestrator.session.eligibility import EXCLUDED, missing_software
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import TrainingView
 from dcnr.protocol import messages as m
 from dcnr.session.recipe import Recipe
 
@@ -39,13 +39,13 @@ class Contributor:
         return self.ready and not self.refusal
 
 
-def obstacle(session: Session, peer: PeerId, node: Node) -> str:
+def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     """The reason why a PNode cannot contribute to a session; '' = it can."""
     offered = node.capabilities
     numeric_class = next(iter(session.state.placement.values())).numeric_class
-    if not node.available and peer not in session.participants():  # An updater goes on if nobody can take its place.
+    if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
-    if peer in session.audits.excluded:
+    if peer in session.excluded:
         return EXCLUDED
     if not offered.contributing_class:
         return "it cannot compute complete models, or is too old"
@@ -54,7 +54,7 @@ def obstacle(session: Session, peer: PeerId, node: Node) -> str:
     return missing_software(session, node)
 
 
-def invitation(session: Session, peer: PeerId) -> m.Contribute:
+def invitation(session: TrainingView, peer: PeerId) -> m.Contribute:
     """The request to a PNode to contribute. It answers with the weights and sums that it has."""
     state = session.state
     return m.Contribute(
@@ -71,7 +71,7 @@ def invitation(session: Session, peer: PeerId) -> m.Contribute:
     )
 
 
-def withdraw(session: Session, peer: PeerId) -> None:
+def withdraw(session: TrainingView, peer: PeerId) -> None:
     """Tell a connected contributor to release the session."""
     state, before = session.state, Instance(session.state.last + 1)
     if session.effects.nodes.usable(peer) is not None:

@@ -8,13 +8,13 @@ from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.placement.refusals import usable
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.orchestrator.session.moves import Moves
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import TrainingView
 
 
 class UpdaterRecruiting:
     """Decides whether a second updater is worth the pause of a move."""
 
-    def __init__(self, session: Session, moves: Moves) -> None:
+    def __init__(self, session: TrainingView, moves: Moves) -> None:
         self._session, self._moves = session, moves
         self._next_attempt_at = session.effects.now
         self._attempts = 0

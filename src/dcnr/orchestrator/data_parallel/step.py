@@ -9,6 +9,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from dcnr.errors import ProtocolError
 from dcnr.flow import Asked
@@ -24,18 +25,20 @@ from dcnr.orchestrator.data_parallel.reduction import TreeReduction
 from dcnr.orchestrator.data_parallel.weight_updates import WeightUpdates
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.reports import Reports
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import TrainingView
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges, microbatches
 from dcnr.session.shards import sum_bytes
+
+_Wake = Literal["change", "timer", "end"]
 
 
 @dataclass(frozen=True, slots=True)
 class StepContext:
     """The collaborators of a data-parallel step, which outlive it."""
 
-    session: Session
+    session: TrainingView
     contributors: Mapping[PeerId, Contributor]
     collectives: Collectives
     updates: WeightUpdates
@@ -73,7 +76,7 @@ class DataParallelStep:
         """Contributors that have reported a non-finite loss or gradient."""
         self._not_finite: set[int] = set()
         """Microbatches that a trusted contributor has found to be non-finite."""
-        self._wake: Callable[[bool], None] = lambda by_timer: None
+        self._wake: Callable[[_Wake], None] = lambda cause: None
         self._timer_set = self._ended = False
         self._published: m.Published | None = None
         self._costs = [cost.node_id for cost in session.network.definition.costs]
@@ -83,61 +86,48 @@ class DataParallelStep:
     # --- the step -------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        # 1. All contributors that are ready take part. Others join with their first report.
+        # Every contributor that is ready takes part. Others join with their first report.
         self._trust.begin_step(self.step)
         for peer, contributor in self._contributors.items():
             if contributor.computes:
                 self._join(peer, contributor.inherited)
-        # 2. Computation, reduction and audits overlap, until the updaters hold the gradient of every microbatch exactly once.
-        while await self._round():
-            if (summands := self._reduced()) is not None and (loss := self._steps.loss_so_far(self.step)) is not None:
-                # 3. The updaters take the optimizer step.
-                self._updates.request(self.step, summands, loss=loss)
-                break
-        # 4. Until they have published the new weights, PNodes may still join or be lost.
-        while await self._round():
-            pass
-        # 5. Clean up, and credit the contributors.
-        self._audit.end()
-        if self._reduction is not None:
-            self._reduction.end({each.sha256 for weights in self._updates.versions.objects for each in weights.slices})
-            self._credit(self._reduction)
-        # 6. Report the step as done, unless it was discarded.
-        if self._published is not None:
-            self._complete(self._published)
-
-    async def _round(self) -> bool:
-        """Wait for a change, then do one round of scheduling. Returns ``False`` when the step has ended instead."""
-        while not self._ended:
-            by_timer = await Asked(self._wait)
-            if self._ended:
-                break
-            if not by_timer:
+        # Computation, reduction and audits overlap, and a lost PNode can undo any of them. So each change starts another round.
+        while not self._ended and (cause := await Asked(self._wait)) != "end":
+            if cause == "change":
+                count = len(self._assignment.workloads)
                 self._drop_stragglers()
                 self._reduce()
-                if self._defer():
+                if self._defer(count):
                     continue
             self._audit.advance()
             if self._ended or not self._session.running:
-                continue  # An audit has found a wrong sum that was already applied.
+                continue  # An audit has convicted a PNode whose earlier sums were applied, so the session rolls back.
             self._reduce()
             self._assign()
             for peer in list(self._assignment.changed):
                 self._send_work(peer)
-            return True
-        return False
+            # The updaters take the optimizer step when they hold the gradient of every microbatch exactly once.
+            if (summands := self._reduced()) is not None and (loss := self._steps.loss_so_far(self.step)) is not None:
+                self._updates.request(self.step, summands, loss=loss)
+        # The updaters have published the new weights, or the step is discarded.
+        self._audit.end()
+        if self._reduction is not None:
+            self._reduction.end({each.sha256 for weights in self._updates.versions.objects for each in weights.slices})
+            self._credit(self._reduction)
+        if self._published is not None:
+            self._complete(self._published)
 
-    def _wait(self, wake: Callable[[bool], None]) -> None:
+    def _wait(self, wake: Callable[[_Wake], None]) -> None:
         self._wake = wake
 
-    def _defer(self) -> bool:
-        """Whether scheduling is left to a timer. With many contributors it is slow, so one round handles the messages of some time."""
-        effects, count = self._session.effects, len(self._assignment.workloads)
+    def _defer(self, count: int) -> bool:
+        """Whether to leave the round to a timer. With a large ``count`` of contributors, one round handles a batch of their messages."""
+        effects = self._session.effects
 
         def due() -> None:
             self._timer_set = False
             if not self._ended and self._session.running:
-                self._wake(True)
+                self._wake("timer")
                 self._collectives.send()
 
         if (many := count > effects.limits.reducer_fan_in) and not self._timer_set:
@@ -146,12 +136,12 @@ class DataParallelStep:
         return many
 
     def advance(self) -> None:
-        self._wake(False)
+        self._wake("change")
 
     def end(self, published: m.Published | None) -> None:
         """End the step with the result that the updaters have published; ``None`` = the step is discarded."""
         self._ended, self._previous, self._published = True, None, published
-        self.advance()
+        self._wake("end")
 
     def _reduced(self) -> tuple[m.Summand, ...] | None:
         """The shards of the step's total gradient, once they are audited and the updaters are ready for them."""
@@ -311,7 +301,7 @@ class DataParallelStep:
         order = assignment.order(peer)
         work = m.Work(
             session=session.id,
-            epoch=session.epoch,
+            epoch=session.state.epoch,
             number=contributor.order_number,
             step=self.step,
             version=self.version,
@@ -334,7 +324,7 @@ class DataParallelStep:
     def handle(self, peer: PeerId, message: m.Contribution) -> None:
         """Record a contributor's report of its computed microbatches and its sums."""
         contributor, assignment, effects = self._contributors[peer], self._assignment, self._session.effects
-        if self._ended or peer in self._left_out or peer in self._session.audits.excluded:
+        if self._ended or peer in self._left_out or peer in self._session.excluded:
             return
         report = self._own(message.steps)
         computed = () if report is None else report.computed

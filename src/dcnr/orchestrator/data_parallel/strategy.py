@@ -92,7 +92,7 @@ class DataParallel(Strategy):
         return capabilities.contributing_class
 
     def ticket(self, common: m.Tickets) -> m.Tickets:
-        return replace(common, receipts=False, contributed=True, shelf_token=self._session.peer_snapshots.token)
+        return replace(common, contributed=True, shelf_token=self._session.peer_snapshots.token)
 
     # --- steps ----------------------------------------------------------------------------------------------
 
@@ -248,7 +248,7 @@ class DataParallel(Strategy):
         session = self._session
         for peer in list(self._contributors):
             node = session.effects.nodes.get(peer)
-            excluded = peer in session.audits.excluded or (node is not None and node.quarantine)
+            excluded = peer in session.excluded or (node is not None and node.quarantine)
             if excluded and peer not in session.state.updaters:
                 del self._contributors[peer]
                 self._reassign(peer)

@@ -8,7 +8,7 @@ from dcnr.ids import PeerId
 from dcnr.orchestrator.data_parallel.collectives import Collectives
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
 from dcnr.orchestrator.session.failures import Failures
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 
 OnPublished = Callable[[m.Published, bool], None]
@@ -18,7 +18,9 @@ OnPublished = Callable[[m.Published, bool], None]
 class WeightUpdates:
     """The requests to the updaters during one placement, and the weight versions that they have published."""
 
-    def __init__(self, session: Session, collectives: Collectives, failures: Failures, published: OnPublished) -> None:
+    def __init__(
+        self, session: SessionView, collectives: Collectives, failures: Failures, published: OnPublished
+    ) -> None:
         self._session, self._collectives, self._failures, self._published = session, collectives, failures, published
         self.versions = WeightVersions(session.effects.limits.published_kept)
         self._gather: m.Gather | None = None
@@ -35,7 +37,7 @@ class WeightUpdates:
         session = self._session
         self._gather = m.Gather(
             session=session.id,
-            epoch=session.epoch,
+            epoch=session.state.epoch,
             instance=session.state.instance,
             step=step,
             summands=summands,

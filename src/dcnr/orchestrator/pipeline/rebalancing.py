@@ -5,13 +5,13 @@ from __future__ import annotations
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.orchestrator.session.moves import Moves
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import TrainingView
 
 
 class Rebalancing:
     """Decides whether a better pipeline placement is worth the pause of a move."""
 
-    def __init__(self, session: Session, moves: Moves) -> None:
+    def __init__(self, session: TrainingView, moves: Moves) -> None:
         self._session, self._moves = session, moves
         self._weighed: Problem | None = None
         """The placement problem that was examined last. It is not solved again."""

@@ -7,6 +7,7 @@ travel directly between the hosts (:mod:`dcnr.pnode.pipeline`).
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
@@ -56,6 +57,9 @@ class PipelineParallel(Strategy):
 
     def numeric_class(self, capabilities: m.Capabilities) -> str:
         return capabilities.numeric_class
+
+    def ticket(self, common: m.Tickets) -> m.Tickets:
+        return replace(common, receipts=self._session.audits.wanted)
 
     # --- steps ----------------------------------------------------------------------------------------------
 
@@ -160,7 +164,7 @@ class PipelineParallel(Strategy):
         return peer in self._session.hosting.replaced
 
     def why_unused(self, peer: PeerId, node: Node) -> str:
-        if peer in self._session.audits.excluded:
+        if peer in self._session.excluded:
             return EXCLUDED
         classes = {spot.numeric_class for spot in self._session.state.placement.values()}
         if node.capabilities.numeric_class not in classes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dcnr.membership.roster import Node
 from dcnr.model.compatibility import announced
 from dcnr.orchestrator.placement.problem import own_optimizers
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import SessionView
 from dcnr.session.recipe import PORTABLE, RELEASES
 from dcnr.session.release import release_in
 
@@ -13,7 +13,7 @@ EXCLUDED = "its results for this session were wrong, or it has held up steps"
 """The reason that a volunteer reads when a session has excluded the PNode."""
 
 
-def missing_software(session: Session, node: Node) -> str:
+def missing_software(session: SessionView, node: Node) -> str:
     """The software that a PNode lacks to take part in a session, as a sentence for users; '' = nothing."""
     offered = node.capabilities
     types = announced(offered.catalogue, offered.node_types)

@@ -107,7 +107,7 @@ class Failures:
         answer = await session.effects.planned(self._placing.problem(last_resort=True, together=True))
         self._deciding = None
         if isinstance(answer, str):
-            session.audits.excluded.discard(host)
+            session.excluded.discard(host)
         else:
             self._placing.readmit_later()
         if not session.running or session.steps is not steps:

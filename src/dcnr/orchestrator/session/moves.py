@@ -9,18 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
+from typing import Protocol
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.orchestrator.session.placing import Placing
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.strategy import Strategy
+from dcnr.orchestrator.session.views import TrainingView
+
+
+class MovableSession(TrainingView, Protocol):
+    """The interface of a session to its :class:`Moves`."""
+
+    @property
+    def strategy(self) -> Strategy: ...
 
 
 class Moves:
     """Moves a running session to another placement without recomputing a step."""
 
-    def __init__(self, session: Session, placing: Placing) -> None:
+    def __init__(self, session: MovableSession, placing: Placing) -> None:
         self._session, self._placing = session, placing
         self._planning = False
         self._found: Problem | None = None
@@ -47,14 +56,13 @@ class Moves:
     def drain(self) -> None:
         """Drain the steps in flight: begin no step after the next snapshot. The owner then calls :meth:`place`."""
         self._session.peer_snapshots.wanted = True
-        self._session.advance()
+        self._session.strategy.advance()
 
     def move_if_needed(self) -> None:
         """Start a move if a host leaves or another placement would be much better, unless one is in progress."""
         session, effects = self._session, self._session.effects
-        if (
-            self._planning or not session.running or session.state.two_updaters
-        ):  # If one of two updaters leaves, the other one goes on alone.
+        # If one of two updaters leaves, the other one goes on alone.
+        if self._planning or not session.running or session.state.two_updaters:
             return
         if self._placing.leaving():
             problem = self.problem()
@@ -87,7 +95,7 @@ class Moves:
     def _stay(self, reason: str) -> None:
         self._session.peer_snapshots.release()
         self._placing.refuse_moves(reason)
-        self._session.advance()
+        self._session.strategy.advance()
 
     def place(self) -> None:
         """Place the drained session from its complete snapshot. Until a new placement is logged, it can still continue with the old one."""
@@ -110,14 +118,14 @@ class Moves:
             return
         if pairing and self.second_updater(answer) is None:  # It has gone meanwhile.
             session.peer_snapshots.release()
-            session.advance()
+            session.strategy.advance()
             return
         self._planning = True
         base = await session.peer_snapshots.choose_base()
         self._planning = False
         if complete() and base.step < session.done_step():
             # The session has continued, while the store took its time with the manifest. The next state is moved instead.
-            session.advance()
+            session.strategy.advance()
         elif complete():
             self._placing.move(answer, base)
 

@@ -82,6 +82,7 @@ class Owner(Session):
             record=self.extended,
             microbatches=microbatches,
             peer_snapshots=self.peer_snapshots,
+            excluded=self.excluded,
             session=corrections,
         )
         self.audits = Audits(context)
@@ -116,7 +117,7 @@ class Owner(Session):
         self._superseded(self)
 
     def follow(self, state: SessionState) -> None:
-        """Take over the log state of a session that another orchestrator owns, or that has ended."""
+        """Track the log state of a session that another orchestrator owns, or that has ended."""
         self.log.state = state
         self.become(Phase(state.status) if state.status in ENDED else Phase.FOLLOWED)
         self.reason = state.reason

@@ -118,7 +118,7 @@ class Placing:
                             self._planner.ledger,
                             session.id,
                             self._refused,
-                            session.audits.excluded,
+                            session.excluded,
                         )
                     )
                     return None
@@ -170,7 +170,7 @@ class Placing:
             free_bytes,
             last_resort=last_resort,
             together=together,
-            without=session.audits.excluded,
+            without=session.excluded,
         )
         prefer = max(sorted(set(classes)), key=classes.count, default="")
         problem = replace(problem, prefer_class=prefer, current=session.state.spots())
@@ -202,10 +202,10 @@ class Placing:
         """Use the PNodes that the session has excluded again after the time of a first quarantine. A session that waits for them retries
         then, and also when PNodes that have contradicted each other may work together again."""
         session, limits = self._session, self._session.effects.limits
-        excluded = frozenset(session.audits.excluded)
+        excluded = frozenset(session.excluded)
 
         def readmit() -> None:
-            session.audits.excluded.difference_update(excluded)
+            session.excluded.difference_update(excluded)
             for peer in sorted(excluded):
                 session.strategy.invite(peer)
             self.place_if_waiting()

@@ -35,14 +35,14 @@ from dcnr.session.record import Record
 
 
 class Session(ABC):
-    """A training session as its controllers (placing, moves, failures, the strategies) see it: log, phase, steps and snapshots.
+    """A training session's log, phase, steps and snapshots, as the strategies and the controllers that change its phase see it.
 
-    It does not know the controllers: each is given the few others that it calls. :class:`~dcnr.orchestrator.session.owner.Owner`
-    connects them and implements the abstract methods.
+    Other parts get one of the views in :mod:`~dcnr.orchestrator.session.views`. :class:`~dcnr.orchestrator.session.owner.Owner` creates the
+    controllers, and sets the three attributes below.
     """
 
     audits: Audits
-    """Audits of pipeline stages, which may outlast their placement, and the PNodes that the session has excluded."""
+    """Audits of pipeline stages, which may outlast their placement."""
     pipeline: Strategy
     data_parallel: Strategy
 
@@ -65,6 +65,8 @@ class Session(ABC):
         self.phase = Phase.STARTING
         """The session's phase at this orchestrator. Only :meth:`become` changes it."""
         self.reason = ""
+        self.excluded: set[PeerId] = set()
+        """PNodes that the session does not use for some time, because their results were wrong or they failed repeatedly."""
         self.steps: StepMachine | None = None
         self.times: dict[int, m.SegmentTime] = {}
         """Measured seconds per segment in the newest placement. They outlive ``steps``."""

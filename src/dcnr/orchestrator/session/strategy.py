@@ -61,9 +61,9 @@ class Strategy(ABC):
     def numeric_class(self, capabilities: m.Capabilities) -> str:
         """The numeric class in which a PNode computes under this strategy."""
 
+    @abstractmethod
     def ticket(self, common: m.Tickets) -> m.Tickets:
         """Complete a host's ticket with the fields of this strategy."""
-        return common
 
     @abstractmethod
     def advance(self) -> None:

@@ -58,7 +58,6 @@ def tickets(
         states=tuple(refs),
         rows=record.recipe.rows,
         authority=state.authority,
-        receipts=effects.community is not None,
         twins=tuple(m.Twin(peer=host, twin=twin.peer) for host, twin in state.twins.items() if host != of),
         held_back=of != peer and of in state.twins,
         batched=not state.twins,

@@ -127,9 +127,8 @@ class UpdaterHost(Host):
 
     def _owner_changed(self, message: m.Adopt) -> None:
         super()._owner_changed(message)
-        if (
-            not self._gathering and self._request is None
-        ):  # A step that the previous owner ordered still needs its sums.
+        # A step that the previous owner ordered still needs its sums.
+        if not self._gathering and self._request is None:
             self.out.append(discard_received(self.session))
 
     def replaced_by(self, ticket: m.Contribute) -> bool:

@@ -13,10 +13,10 @@ from dcnr.machine import Instant
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.corrections import Corrections
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, TRAINING_FLOPS
-from dcnr.orchestrator.audit.pipeline.audit import WrongResult
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import SessionView
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
@@ -35,7 +35,7 @@ class _Unaudited:
 class ContributorTrust:
     """Decides which contributors are audited and which are excluded, across steps. Without a community, all are trusted."""
 
-    def __init__(self, session: Session, auditors: Auditors, corrections: Corrections) -> None:
+    def __init__(self, session: SessionView, auditors: Auditors, corrections: Corrections) -> None:
         self._session, self.auditors, self._corrections = session, auditors, corrections
         self._flops = (
             TRAINING_FLOPS * session.recipe.rows * sum(info.flops_per_row for info in session.network.vnodes.values())
@@ -67,8 +67,8 @@ class ContributorTrust:
     def drawn(self, peers: Iterable[PeerId], step: int) -> set[PeerId]:
         """The contributors whose sums of a step are audited. One random number decides for all, so that few steps wait for audits."""
         share = int(self._session.effects.draw_key(), 16) / 2**128
-        participants = step <= self._all_until or step == self._session.recipe.steps
-        return {peer for peer in peers if participants or share < self.auditors.rate(peer)}
+        audit_all = step <= self._all_until or step == self._session.recipe.steps
+        return {peer for peer in peers if audit_all or share < self.auditors.rate(peer)}
 
     # --- what has counted -----------------------------------------------------------------------------------
 
@@ -191,7 +191,7 @@ class ContributorTrust:
         )
 
     def _exclude(self, peer: PeerId, wrong: WrongResult | None) -> None:
-        self._session.audits.excluded.add(peer)
+        self._session.excluded.add(peer)
         if wrong is not None and wrong.unproven:
             self._corrections.roll_back(wrong)
         else:  # No wrong sum has counted.

@@ -10,13 +10,13 @@ from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.model.graph import canonical_json
 from dcnr.orchestrator.data_parallel.transfers import TransferOrders
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 from dcnr.session.tokens import writing
 from dcnr.trust.sums import SumReceipt, WrongSum
 
 
-def evidence_of(session: Session, claimed: m.Signed, auditors: Sequence[m.Signed]) -> WrongSum:
+def evidence_of(session: SessionView, claimed: m.Signed, auditors: Sequence[m.Signed]) -> WrongSum:
     """The evidence of a wrong gradient sum from the signed receipts alone, without weights and examples."""
     offered = (node.capabilities for node in session.effects.nodes.values())
     numeric_class = SumReceipt.from_bytes(claimed.body).numeric_class
@@ -31,7 +31,7 @@ def evidence_of(session: Session, claimed: m.Signed, auditors: Sequence[m.Signed
 
 
 async def with_objects(
-    session: Session,
+    session: SessionView,
     orders: TransferOrders,
     flows: Flows,
     evidence: WrongSum,

@@ -20,7 +20,7 @@ from dcnr.orchestrator.audit.data_parallel.contributor_trust import ContributorT
 from dcnr.orchestrator.audit.data_parallel.evidence import evidence_of, with_objects
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
 from dcnr.orchestrator.data_parallel.transfers import TransferOrders
-from dcnr.orchestrator.session.session import Session
+from dcnr.orchestrator.session.views import SessionView
 from dcnr.protocol import messages as m
 from dcnr.protocol.ranges import Ranges
 from dcnr.trust.sums import SumReceipt, WrongSum
@@ -77,7 +77,7 @@ class StepAudit:
 
     def __init__(
         self,
-        session: Session,
+        session: SessionView,
         step: AuditedStep,
         assignment: MicrobatchAssignment,
         trust: ContributorTrust,

@@ -1,4 +1,4 @@
-"""The data classes of pipeline audits: an interval of steps, the audit of one host in it, and the finding of a wrong result."""
+"""The data classes of pipeline audits: an interval of steps, and the audit of one host in it."""
 
 from __future__ import annotations
 
@@ -7,29 +7,13 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
 from dcnr.trust.receipts import Account, Way
 from dcnr.trust.verdict import AuditorOutcome
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WrongResult:
-    """A proven wrong result, or one of two contradictory ones. ``base``: the restore point before the interval."""
-
-    instance: Instance
-    step: int
-    base: RestorePoint
-    reason: str
-    peer: PeerId = PeerId("")
-    """The PNode whose result is wrong; empty = unknown."""
-    unproven: int = 0
-    """The first step since which this PNode took part without an audit; 0 = none before the interval."""
-    evidence: Sha256 = Sha256("")
-    counted: int = 0
-    """The first step that may have wrong results, if it is before ``step``."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -9,11 +9,12 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
-from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval, WrongResult
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
@@ -50,11 +51,6 @@ class Audits:
     def wanted(self) -> bool:
         """Whether hosts must sign receipts."""
         return self._context.wanted
-
-    @property
-    def excluded(self) -> set[PeerId]:
-        """PNodes that the session excludes."""
-        return self._findings.excluded
 
     @property
     def busy(self) -> bool:
@@ -109,7 +105,7 @@ class Audits:
         receipt = self._intervals.contradicted(peer, message)
         if receipt is None:
             return False
-        if peer in self.excluded:
+        if peer in self._context.excluded:
             return True  # The session is about to continue without it.
         interval = self._intervals.up_to(message.step)
         interval.first = message.step

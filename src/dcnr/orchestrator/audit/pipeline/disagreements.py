@@ -10,10 +10,11 @@ from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
-from dcnr.orchestrator.audit.pipeline.audit import Interval, WrongResult
+from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.trust.intervals import contradictions, first_difference
 from dcnr.trust.receipts import Account, ways
 from dcnr.trust.verdict import FAILED, WITHHELD, AuditorOutcome, last_receipts
