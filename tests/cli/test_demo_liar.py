@@ -15,7 +15,7 @@ def audited(peer: str, result: str, *auditors: str, first: int = 1, last: int = 
 
 def test_the_liar_is_named_with_those_who_caught_it() -> None:
     findings = Findings(numbers={"a": 1, "b": 2, "c": 3, "d": 4})
-    assert findings.lines(audited("b", "passed", "d")) == ["PNode 4 checked steps 1 to 3 of PNode 2: correct"]
+    assert findings.lines(audited("b", "passed", "d")) == ["PNode 4 audited steps 1 to 3 of PNode 2: correct"]
     (line,) = findings.lines(audited("a", "failed", "d", "b"))
     assert line.startswith("PNode 1 IS CAUGHT: PNode 2 and PNode 4 have computed steps 1 to 3 again")
     assert findings.lines(audited("a", "failed", "c", "b", first=4, last=4)) == [

@@ -13,35 +13,23 @@ from dcnr.errors import UsageError
 BENCHMARKS = {
     "train": ("dcnr.devtools.bench.train", "training speed and memory, compared with PyTorch"),
     "finetune": ("dcnr.devtools.bench.finetune", "speed of training GPT-2, compared with transformers"),
-    "gradients": ("dcnr.devtools.bench.gradients", "loss after training with gradients as whole numbers"),
-    "scale": (
-        "dcnr.devtools.bench.scale",
-        "speed of PNodes that share the microbatches of a session: two real ones, and up to 1,000 simulated ones",
-    ),
-    "group": (
-        "dcnr.devtools.bench.group",
-        "speed and memory of two machines that share a model, compared with one PNode",
-    ),
+    "gradients": ("dcnr.devtools.bench.gradients", "loss after training with quantized gradients"),
+    "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup, on 2 real and up to 1,000 simulated PNodes"),
+    "group": ("dcnr.devtools.bench.group", "speed and memory of a group of two machines, compared with one PNode"),
     "head": ("dcnr.devtools.bench.head", "memory of the last layer with its loss"),
     "portable": ("dcnr.devtools.bench.portable", "speed of portable kernels"),
-    "overhead": ("dcnr.devtools.bench.overhead", "computing time of the processes that do not train"),
+    "overhead": ("dcnr.devtools.bench.overhead", "CPU time of the orchestrator and a client"),
     "placement": ("dcnr.devtools.bench.placement", "time to place 2,000 VNodes on 1,000 PNodes"),
-    "link": ("dcnr.devtools.bench.link", "how much of a slow line a tensor uses, and how long heartbeats wait for it"),
+    "link": ("dcnr.devtools.bench.link", "bandwidth use and heartbeat delay on a slow connection"),
     "tls": ("dcnr.devtools.bench.tls", "what encryption costs"),
-    "mirror": ("dcnr.devtools.bench.mirror", "what a copy of the store costs"),
+    "mirror": ("dcnr.devtools.bench.mirror", "what a store mirror costs"),
     "recovery": ("dcnr.devtools.bench.recovery", "time until training continues after a process is killed"),
-    "membership": (
-        "dcnr.devtools.bench.membership",
-        "how a simulated community of up to 10,000 peers notices who is gone, and what that costs",
-    ),
-    "tolerance": (
-        "dcnr.devtools.bench.tolerance",
-        "how differently machines round, and which wrong results are still found",
-    ),
-    "trust": ("dcnr.devtools.bench.trust", "how soon wrong results are found, and what the checks cost"),
+    "membership": ("dcnr.devtools.bench.membership", "failure detection among up to 10,000 simulated peers"),
+    "tolerance": ("dcnr.devtools.bench.tolerance", "rounding differences, and the errors that audits still detect"),
+    "trust": ("dcnr.devtools.bench.trust", "how soon audits detect wrong results, and what they cost"),
     "serve": (
         "dcnr.devtools.bench.serve",
-        "tokens per second of answers and prompts, compared with transformers and llama.cpp, and how long answers take in a network",
+        "prefill and decode speed, compared with transformers and llama.cpp; latency and failover in a network",
     ),
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
 }
@@ -74,15 +62,12 @@ def bench(
         str | None,
         typer.Option(
             metavar="BITS",
-            help="For link: speed of the simulated line in bits per second, from 10k to 1G. Default: 1M.",
+            help="For link: bandwidth of the simulated connection in bits per second, from 10k to 1G. Default: 1M.",
         ),
     ] = None,
     requests: Annotated[
         int | None,
-        typer.Option(
-            min=100,
-            help="For serve: only ask a small model so often, see whether memory grows, and then kill PNodes.",
-        ),
+        typer.Option(min=100, help="For serve: only measure memory growth over this many requests, and then failover."),
     ] = None,
     only: Annotated[
         str | None,

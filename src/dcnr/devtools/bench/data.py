@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from dcnr.devtools.bench import data_text
-from dcnr.devtools.bench.measuring import peak_bytes
+from dcnr.devtools.bench.measuring import figure, peak_bytes
 
 ROWS = 1_000_000
 READERS = ("dcnr", "pyarrow", "python")
@@ -47,17 +47,9 @@ def tables(rounds: int, rows: int = ROWS) -> Iterator[dict[str, Any]]:
     against = f"pyarrow.csv.read_csv and to_numpy, {rows:,} rows of 5 columns, {size:,} bytes"
     for unit, name in (("seconds", "time"), ("bytes", "memory")):
         middle = {reader: median(sample[unit] for sample in found) for reader, found in samples.items()}
-        for reader, figure in (("dcnr", f"csv_{name}"), ("python", f"csv_{name}_without_pyarrow")):
-            yield {
-                "bench": "data",
-                "figure": figure,
-                "value": round(middle[reader] / middle["pyarrow"], 4),
-                "unit": "ratio",
-                "against": against,
-                "goal": None,
-                "holds": None,
-                "samples": {one: [sample[unit] for sample in samples[one]] for one in (reader, "pyarrow")},
-            }
+        for reader, label in (("dcnr", f"csv_{name}"), ("python", f"csv_{name}_without_pyarrow")):
+            raw = {one: [sample[unit] for sample in samples[one]] for one in (reader, "pyarrow")}
+            yield figure("data", label, middle[reader] / middle["pyarrow"], "ratio", against, raw)
 
 
 def write_table(path: Path, rows: int) -> None:

@@ -23,7 +23,7 @@ from typing import Any
 import numpy as np
 
 from dcnr.cli.show.output import warn
-from dcnr.devtools.bench.measuring import peak_bytes
+from dcnr.devtools.bench.measuring import figure, peak_bytes
 
 SIZES_MB = (10, 100, 1000)
 ROUNDS_OF_MB = 100
@@ -82,44 +82,25 @@ def figures(size: int, samples: dict[str, list[dict[str, float]]]) -> Iterator[d
         for side, found in samples.items()
     }
     ratio = median(speeds["network"]) / median(speeds["baseline"])
-    yield {
-        "bench": "data",
-        "figure": f"text_{size}_mb_of_tokenizers",
-        "value": round(ratio, 4),
-        "unit": "ratio",
-        "against": f"MB/s per core of the tokenizers library alone on the same {cores} cores, the same vocabulary and "
-        f"the first {min(size, BASELINE_MB)} MB of the same text",
-        "goal": SPEED_GOAL,
-        "holds": ratio >= SPEED_GOAL,
-        "samples": speeds,
-    }
+    against = (
+        f"MB/s per core of the tokenizers library alone on the same {cores} cores, the same vocabulary and "
+        f"the first {min(size, BASELINE_MB)} MB of the same text"
+    )
+    yield figure("data", f"text_{size}_mb_of_tokenizers", ratio, "ratio", against, speeds, at_least=SPEED_GOAL)
     peaks = [int(sample["peak_bytes"]) for sample in samples["network"]]
-    yield {
-        "bench": "data",
-        "figure": f"text_{size}_mb_memory",
-        "value": max(peaks),
-        "unit": "bytes",
-        "against": "the peak of the whole process",
-        "goal": MEMORY_GOAL_BYTES,
-        "holds": max(peaks) < MEMORY_GOAL_BYTES,
-        "samples": {"network": peaks, "baseline": [int(sample["peak_bytes"]) for sample in samples["baseline"]]},
-    }
+    against, holds = "the peak of the whole process", max(peaks) < MEMORY_GOAL_BYTES
+    raw = {"network": peaks, "baseline": [int(sample["peak_bytes"]) for sample in samples["baseline"]]}
+    yield figure(
+        "data", f"text_{size}_mb_memory", max(peaks), "bytes", against, raw, goal=MEMORY_GOAL_BYTES, holds=holds
+    )
 
 
 def served(rounds: int) -> Iterator[dict[str, Any]]:
     """Yield the rate at which a data service reads sequences in random order from a store in a folder."""
     with tempfile.TemporaryDirectory(prefix="dcnr-bench-") as name:
         speeds = asyncio.run(_served(Path(name), rounds))
-    yield {
-        "bench": "data",
-        "figure": "rows_served",
-        "value": round(median(speeds), 1),
-        "unit": "rows/s",
-        "against": f"rows of {CONTEXT} tokens, {ROWS_AT_ONCE} a request, from a folder, without the network",
-        "goal": None,
-        "holds": None,
-        "samples": {"network": speeds},
-    }
+    against = f"rows of {CONTEXT} tokens, {ROWS_AT_ONCE} a request, from a folder, without the network"
+    yield figure("data", "rows_served", round(median(speeds), 1), "rows/s", against, {"network": speeds})
 
 
 async def _served(folder: Path, rounds: int) -> list[float]:

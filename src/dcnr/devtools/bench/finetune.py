@@ -20,16 +20,14 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-import numpy as np
-
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import prepare
+from dcnr.devtools.bench.measuring import figure, random_tokens, step_speeds
 from dcnr.devtools.bench.train import ask, child
 from dcnr.errors import Unavailable
 from dcnr.huggingface import read_definition
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
 
 MODEL: dict[str, Any] = {
     "model_type": "gpt2",
@@ -66,8 +64,7 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
         local = children.enter_context(LocalNetwork(home / "network", 1, THREADS))
         net = children.enter_context(connect(local.address))
         model = net.create_network(read_definition(home, context=CONTEXT))
-        text = np.random.default_rng(0).integers(MODEL["vocab_size"], size=(16 * BATCH, CONTEXT + 1))
-        dataset = net.add_data({"tokens": text[:, :-1], "targets": text[:, 1:]}, name="random")
+        dataset = net.add_data(random_tokens(MODEL["vocab_size"], CONTEXT, 16 * BATCH), name="random")
         for turn in range(rounds):
             warn(f"round {turn + 1} of {rounds}")
             run = net.train(
@@ -79,27 +76,13 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
                 clip_norm=CLIP_NORM,
                 checkpoint_every=0,
             )
-            before = time.monotonic()
-            for event in run:
-                if isinstance(event, StepDone):
-                    now = time.monotonic()
-                    if event.step > DROPPED:
-                        samples["network"].append(event.tokens / (now - before))
-                    before = now
+            samples["network"] += step_speeds(run, DROPPED)
             run.delete()
             request = {"batch": BATCH, "dropped": DROPPED, "measured": MEASURED}
             samples["baseline"] += ask([plain], 1, **request)[0]
     value = median(samples["network"]) / median(samples["baseline"])
-    yield {
-        "bench": "finetune",
-        "figure": "of_transformers",
-        "value": round(value, 4),
-        "unit": "ratio",
-        "against": f"transformers in one process of {THREADS} threads, the same batch of {BATCH} rows with {CONTEXT} tokens",
-        "goal": GOAL,
-        "holds": value >= GOAL,
-        "samples": samples,
-    }
+    against = f"transformers in one process of {THREADS} threads, the same batch of {BATCH} rows with {CONTEXT} tokens"
+    yield figure("finetune", "of_transformers", value, "ratio", against, samples, at_least=GOAL)
 
 
 def main() -> None:

@@ -13,6 +13,7 @@ import sys
 import sysconfig
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from statistics import mean
@@ -75,8 +76,6 @@ def train(
     from dcnr.compute.environment import prepare
 
     prepare(1)
-    from dataclasses import replace
-
     import numpy as np
 
     from dcnr.model import templates

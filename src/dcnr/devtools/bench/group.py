@@ -8,24 +8,22 @@ from __future__ import annotations
 
 import tempfile
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-import numpy as np
 import psutil
 
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
+from dcnr.devtools.bench.measuring import random_tokens, step_speeds
 from dcnr.errors import Unavailable
 from dcnr.model import templates
 from dcnr.roles.client import connect
 from dcnr.runtime.process_worker import PROGRAM
 from dcnr.runtime.supervisor import LocalNetwork
-from dcnr.session.events import StepDone
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 1024, "context": 128}
 ROWS, MICROBATCHES, STEPS = 4, 8, 3
@@ -80,25 +78,20 @@ def _train(
     client: Client, model: dict[str, Any], rows: int, microbatches: int, steps: int, peaks: dict[str, int]
 ) -> list[float]:
     """Return the tokens per second of each step after the first. Updates ``peaks``: resident bytes, by the suffix of a process's home."""
-    tokens = np.random.default_rng(0).integers(0, model["vocab"], size=(256, model["context"] + 1))
     run = client.train(
         templates.gpt(**model),
-        {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
+        random_tokens(model["vocab"], model["context"], 256),
         steps=steps,
         batch_size=rows * microbatches,
         microbatches=microbatches,
         gradient_bits=8,
         checkpoint_every=0,
     )
-    speeds, before = [], time.monotonic()
-    for event in run:
-        if isinstance(event, StepDone):
-            now = time.monotonic()
-            if event.step > 1:
-                speeds.append(round(event.tokens / (now - before), 1))
-            before = now
-            _update_peaks(peaks)
-    return speeds
+    speeds = []
+    for speed in step_speeds(run, 0):
+        speeds.append(round(speed, 1))
+        _update_peaks(peaks)
+    return speeds[1:]
 
 
 def _update_peaks(peaks: dict[str, int]) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import psutil
 
 from dcnr.cli.processes.recomputing import run_child
-from dcnr.devtools.bench.measuring import peak_bytes
+from dcnr.devtools.bench.measuring import figure, peak_bytes
 from dcnr.runtime.forks import FORK_SERVERS
 
 VOCAB, DIM, CONTEXT, ROWS = 32_768, 512, 512, 4
@@ -28,19 +28,11 @@ def measure(rounds: int) -> list[dict[str, Any]]:
             for form in FORMS:
                 samples[form] += run_child(__name__, [form, ROWS, DIM], 1, portable=False)
     value = median(samples["run"]) / median(samples["written"])
-    return [
-        {
-            "bench": "head",
-            "figure": "tied_head_memory",
-            "value": round(value, 4),
-            "unit": "ratio",
-            "against": f"a linear and a cost of their own: [{ROWS}, {CONTEXT}, {DIM}] to a vocabulary of {VOCAB}, forward and "
-            "backward, peak bytes above weights and optimizer",
-            "goal": None,
-            "holds": None,
-            "samples": samples,
-        }
-    ]
+    against = (
+        f"a linear and a cost of their own: [{ROWS}, {CONTEXT}, {DIM}] to a vocabulary of {VOCAB}, forward and "
+        "backward, peak bytes above weights and optimizer"
+    )
+    return [figure("head", "tied_head_memory", value, "ratio", against, samples)]
 
 
 def train_one_step(form: str, rows: int, dim: int) -> int:

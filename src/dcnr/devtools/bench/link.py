@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
+from dcnr.devtools.bench.measuring import figure
 from dcnr.errors import Unreachable, UsageError
 from dcnr.ids import Incarnation, Instance, PeerId, SessionId
 from dcnr.machine import TensorRef
@@ -43,28 +44,10 @@ def measure(rounds: int, rate: str = "1M") -> list[dict[str, Any]]:
     finally:
         switch.stop()
     against = f"a line of {bits_per_s / 1e6:g} Mbit/s, {1000 * DELAY_S:g} ms each way"
-    used, waits = median(share for share, _ in samples), max(wait for _, wait in samples)
+    shares, waits = [share for share, _ in samples], [wait for _, wait in samples]
     return [
-        {
-            "bench": "link",
-            "figure": "utilization",
-            "value": round(used, 4),
-            "unit": "ratio",
-            "against": against,
-            "goal": UTILIZATION_GOAL,
-            "holds": used >= UTILIZATION_GOAL,
-            "samples": [share for share, _ in samples],
-        },
-        {
-            "bench": "link",
-            "figure": "heartbeat_wait",
-            "value": round(waits, 4),
-            "unit": "s",
-            "against": against,
-            "goal": WAIT_GOAL_S,
-            "holds": waits <= WAIT_GOAL_S,
-            "samples": [wait for _, wait in samples],
-        },
+        figure("link", "utilization", median(shares), "ratio", against, shares, at_least=UTILIZATION_GOAL),
+        figure("link", "heartbeat_wait", max(waits), "s", against, waits, at_most=WAIT_GOAL_S),
     ]
 
 

@@ -22,7 +22,7 @@ MEDIAN_GOAL_S, BYTES_GOAL = 15.0, 4000.0
 
 def measure(rounds: int) -> list[dict[str, Any]]:
     """Return five figures for each community size."""
-    return [figure for size in SIZES_S for figure in _figures(size, rounds)]
+    return [line for size in SIZES_S for line in _figures(size, rounds)]
 
 
 def _figures(size: int, rounds: int) -> list[dict[str, Any]]:
@@ -46,41 +46,16 @@ def _figures(size: int, rounds: int) -> list[dict[str, Any]]:
         f"{size} simulated peers, {ORCHESTRATORS} of them orchestrators; {CHURN_PER_HOUR:.0%} of the PNodes replaced in an hour, "
         f"{LOSS:.0%} of the messages lost, {SLOW:.0%} of the PNodes slow"
     )
-    p99_s = quantiles(delays_s, n=100)[98]
+
+    def line(name: str, value: float, unit: str, **more: Any) -> dict[str, Any]:
+        return {"bench": "membership", "figure": name, "value": value, "unit": unit, "against": against, **more}
+
+    median_s, most, samples = median(delays_s), max(bytes_per_s), [round(delay, 2) for delay in delays_s[:1000]]
+    holds = median_s <= MEDIAN_GOAL_S
     return [
-        {
-            "bench": "membership",
-            "figure": "detection_median",
-            "value": round(median(delays_s), 2),
-            "unit": "s",
-            "against": against,
-            "goal": MEDIAN_GOAL_S,
-            "holds": median(delays_s) <= MEDIAN_GOAL_S,
-            "samples": [round(delay, 2) for delay in delays_s[:1000]],
-        },
-        {"bench": "membership", "figure": "detection_p99", "value": round(p99_s, 2), "unit": "s", "against": against},
-        {
-            "bench": "membership",
-            "figure": "false_positives",
-            "value": round(sum(mistakes) / rounds, 5),
-            "unit": "per node-hour",
-            "against": against,
-            "samples": mistakes,
-        },
-        {
-            "bench": "membership",
-            "figure": "sent_mean",
-            "value": round(sum(bytes_per_s) / len(bytes_per_s)),
-            "unit": "bytes/s",
-            "against": against,
-        },
-        {
-            "bench": "membership",
-            "figure": "sent_most",
-            "value": round(max(bytes_per_s)),
-            "unit": "bytes/s",
-            "against": against,
-            "goal": BYTES_GOAL,
-            "holds": max(bytes_per_s) <= BYTES_GOAL,
-        },
+        line("detection_median", round(median_s, 2), "s", goal=MEDIAN_GOAL_S, holds=holds, samples=samples),
+        line("detection_p99", round(quantiles(delays_s, n=100)[98], 2), "s"),
+        line("false_positives", round(sum(mistakes) / rounds, 5), "per node-hour", samples=mistakes),
+        line("sent_mean", round(sum(bytes_per_s) / len(bytes_per_s)), "bytes/s"),
+        line("sent_most", round(most), "bytes/s", goal=BYTES_GOAL, holds=most <= BYTES_GOAL),
     ]

@@ -20,10 +20,10 @@ from statistics import mean, stdev
 from time import perf_counter
 from typing import Any
 
-import numpy as np
 import psutil
 
 from dcnr.cli.show.output import warn
+from dcnr.devtools.bench.measuring import random_tokens
 from dcnr.errors import Unavailable
 from dcnr.model import templates
 from dcnr.roles.client import connect
@@ -54,10 +54,9 @@ class _Side:
         self._steps = self._session()
 
     def _session(self) -> Iterator[int]:
-        tokens = np.random.default_rng(0).integers(0, MODEL["vocab"], size=(256, MODEL["context"] + 1), dtype=np.int64)
         run = self._client.train(
             templates.gpt(**MODEL),
-            data={"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
+            data=random_tokens(MODEL["vocab"], MODEL["context"], 256),
             steps=DROPPED + STEPS + TURN,
             batch_size=16,
             microbatches=2,

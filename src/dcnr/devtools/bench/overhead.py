@@ -17,6 +17,7 @@ import psutil
 
 from dcnr.cli.show.output import warn
 from dcnr.data.text import python_corpus
+from dcnr.devtools.bench.measuring import figure
 from dcnr.devtools.faults.demo import PNODES, train
 from dcnr.model import templates
 from dcnr.roles.client import connect
@@ -49,16 +50,8 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
             processes = {"orchestrator": [local.orchestrator.pid], "client": [os.getpid()], "pnodes": local.pids}
             samples.append(_shares(run, processes))
     value = median(sample["orchestrator"] + sample["client"] for sample in samples)
-    yield {
-        "bench": "overhead",
-        "figure": "outside_pnodes",
-        "value": round(value, 4),
-        "unit": "cores",
-        "against": "the duration of the steps",
-        "goal": GOAL,
-        "holds": value <= GOAL,
-        "samples": samples,
-    }
+    against = "the duration of the steps"
+    yield figure("overhead", "outside_pnodes", value, "cores", against, samples, at_most=GOAL)
 
 
 def _shares(run: Run, processes: Mapping[str, Sequence[int]]) -> dict[str, float]:

@@ -6,6 +6,7 @@ from statistics import median
 from time import perf_counter
 from typing import Any
 
+from dcnr.devtools.bench.measuring import figure
 from dcnr.errors import ComputeError
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
@@ -31,18 +32,8 @@ def measure(rounds: int) -> list[dict[str, Any]]:
         if isinstance(answer, str):
             raise ComputeError(f"nothing was placed: {answer}")
     value = median(samples)
-    return [
-        {
-            "bench": "placement",
-            "figure": "placement_seconds",
-            "value": round(value, 4),
-            "unit": "s",
-            "against": f"{VNODES} VNodes in a chain, {PNODES} PNodes of {MEMORY_BYTES >> 10} KiB and of 7 speeds",
-            "goal": GOAL_S,
-            "holds": value < GOAL_S,
-            "samples": samples,
-        }
-    ]
+    against = f"{VNODES} VNodes in a chain, {PNODES} PNodes of {MEMORY_BYTES >> 10} KiB and of 7 speeds"
+    return [figure("placement", "placement_seconds", value, "s", against, samples, goal=GOAL_S, holds=value < GOAL_S)]
 
 
 def a_problem() -> Problem:

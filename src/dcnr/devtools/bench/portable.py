@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from statistics import median
 from typing import Any
 
+from dcnr.devtools.bench.measuring import figure, random_tokens
 from dcnr.errors import ComputeError
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 512, "heads": 8, "vocab": 8192, "context": 256}
@@ -54,20 +55,12 @@ def measure(rounds: int) -> list[dict[str, Any]]:
                     samples[kernels].append(seconds)
         trained = _answer(processes["portable"], _HASH)
     value = median(samples["default"]) / median(samples["portable"])
-    return [
-        {
-            "bench": "portable",
-            "figure": "portable_speed",
-            "value": round(value, 4),
-            "unit": "ratio",
-            "against": f"torch's own kernels: steps of {MODEL['layers']} layers of width {MODEL['dim']}, {ROWS} rows of "
-            f"{MODEL['context']} tokens in {MICROBATCHES} microbatches, one thread",
-            "goal": None,
-            "holds": None,
-            "samples": {f"{kernels}_s": seconds for kernels, seconds in samples.items()},
-            "trained_state_sha256": trained,
-        }
-    ]
+    against = (
+        f"torch's own kernels: steps of {MODEL['layers']} layers of width {MODEL['dim']}, {ROWS} rows of "
+        f"{MODEL['context']} tokens in {MICROBATCHES} microbatches, one thread"
+    )
+    raw = {f"{kernels}_s": seconds for kernels, seconds in samples.items()}
+    return [figure("portable", "portable_speed", value, "ratio", against, raw, trained_state_sha256=trained)]
 
 
 def _answer(process: subprocess.Popen[str], request: str) -> str:
@@ -85,17 +78,15 @@ def main(kernels: str) -> None:
     from dcnr.compute.environment import prepare
 
     prepare(1, portable=kernels == "portable")
-    import numpy as np
 
     from dcnr.model import templates
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import Recipe
 
-    tokens = np.random.default_rng(0).integers(0, MODEL["vocab"], (ROWS, MODEL["context"] + 1))
     trainer = Trainer(
         templates.gpt(**MODEL),
         Recipe(steps=1 << 20, batch_size=ROWS, microbatches=MICROBATCHES),
-        {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
+        random_tokens(MODEL["vocab"], MODEL["context"], ROWS),
     )
     for request in sys.stdin:
         if request.strip() == _HASH:
@@ -108,17 +99,15 @@ def main(kernels: str) -> None:
 
 
 def _trained_state_sha256() -> str:
-    import numpy as np
 
     from dcnr.model import templates
     from dcnr.oracle import Trainer
     from dcnr.session.recipe import PORTABLE, AdamW, Recipe
 
-    tokens = np.random.default_rng(0).integers(0, COMPARED["vocab"], (64, COMPARED["context"] + 1))
     trainer = Trainer(
         templates.gpt(**COMPARED),
         Recipe(steps=COMPARED_STEPS, batch_size=8, microbatches=4, optimizer=AdamW(), exact=PORTABLE),
-        {"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
+        random_tokens(COMPARED["vocab"], COMPARED["context"], 64),
     )
     trainer.run(COMPARED_STEPS)
     digest = hashlib.sha256()

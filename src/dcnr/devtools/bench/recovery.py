@@ -22,12 +22,10 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-import numpy as np
-
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client, Run
 from dcnr.config import LIMITS
-from dcnr.devtools.bench.train import figure
+from dcnr.devtools.bench.measuring import figure, random_tokens
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -162,22 +160,15 @@ def measure(rounds: int, full: bool = False, store: str | None = None) -> Iterat
 def start(
     net: Client, model: Graph, *, steps: int, checkpoint_every: int = CHECKPOINT_EVERY, batch: int = BATCH
 ) -> Run:
+    (context,) = model.definition().inputs[0].shape
     return net.train(
         model,
-        columns(model),
+        random_tokens(256, context, ROWS),
         steps=steps,
         batch_size=batch,
         microbatches=MICROBATCHES,
         checkpoint_every=checkpoint_every,
     )
-
-
-def columns(model: Graph) -> dict[str, Any]:
-    """Random tokens, because the result of the training does not matter."""
-    definition = model.definition()
-    (context,) = definition.inputs[0].shape
-    tokens = np.random.default_rng(0).integers(0, 256, size=(ROWS, context + 1))
-    return {"tokens": tokens[:, :-1].astype(np.int64), "targets": tokens[:, 1:].astype(np.int64)}
 
 
 # --- loss of a PNode---------------------------------------------------------------------------------------
@@ -411,4 +402,4 @@ def reached(step: int) -> Callable[[SessionEvent], bool]:
 
 def line(name: str, value: float, unit: str, *, goal: float | None = None, **more: Any) -> dict[str, Any]:
     rounded = None if goal is None else round(goal, 4)
-    return figure(name, round(value, 4), unit, goal=rounded, **more) | {"bench": "recovery"}
+    return figure("recovery", name, value, unit, goal=rounded, **more)

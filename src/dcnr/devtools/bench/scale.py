@@ -8,7 +8,6 @@ turn. The first steps of every session are ignored, because processes load and m
 from __future__ import annotations
 
 import tempfile
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -21,6 +20,7 @@ from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.data.text import python_corpus
 from dcnr.devtools.bench import scale_simulated
+from dcnr.devtools.bench.measuring import figure, step_speeds
 from dcnr.errors import NoCapacity
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -29,7 +29,6 @@ from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.runtime.switch import Switch
-from dcnr.session.events import StepDone
 from dcnr.session.recipe import AdamW, Constant, Recipe
 
 MODEL: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 4096, "context": 128}
@@ -70,11 +69,11 @@ def measure(rounds: int, pnodes: int | None = None) -> Iterator[dict[str, Any]]:
         with _networks(_SlowNetwork) as clients:
             microbatches, gain = _planned(clients[2])
             steps = LINE_DROPPED, LINE_MEASURED
-            figure = _compare("two_pnodes_on_lines_of_one", clients, LINE_MODEL, microbatches, steps, rounds)
-        figure["against"] += (
+            line = _compare("two_pnodes_on_lines_of_one", clients, LINE_MODEL, microbatches, steps, rounds)
+        line["against"] += (
             f"; the two have lines of {8e-6 * LINE_BYTES_PER_S:g} Mbit/s, {1e3 * LINE_DELAY_S:g} ms each way"
         )
-        yield figure | {"planned": round(gain, 2)}
+        yield line | {"planned": round(gain, 2)}
     yield from scale_simulated.measure(rounds, SIMULATED_MOST if pnodes is None else pnodes)
 
 
@@ -121,16 +120,9 @@ def _compare(
             warn(f"round {turn + 1} of {rounds}: {count} PNode{'s' * (count > 1)}")
             tokens_per_s[count] += _train(client, datasets[count], model, microbatches, steps, turn)
     value = median(tokens_per_s[2]) / median(tokens_per_s[1])
-    return {
-        "bench": "scale",
-        "figure": name,
-        "value": round(value, 4),
-        "unit": "ratio",
-        "against": f"one PNode: steps of {ROWS * microbatches} rows of {model['context']} tokens in {microbatches} microbatches, {GRADIENT_BITS} bits",
-        "goal": GOAL,
-        "holds": value > GOAL,
-        "samples": {f"pnodes_{count}": samples for count, samples in tokens_per_s.items()},
-    }
+    against = f"one PNode: steps of {ROWS * microbatches} rows of {model['context']} tokens in {microbatches} microbatches, {GRADIENT_BITS} bits"
+    raw = {f"pnodes_{count}": samples for count, samples in tokens_per_s.items()}
+    return figure("scale", name, value, "ratio", against, raw, goal=GOAL, holds=value > GOAL)
 
 
 def _train(
@@ -149,11 +141,4 @@ def _train(
         checkpoint_every=0,
         seed=seed,
     )
-    speeds, before = [], time.monotonic()
-    for event in run:
-        if isinstance(event, StepDone):
-            now = time.monotonic()
-            if event.step > steps[0]:
-                speeds.append(round(event.tokens / (now - before), 1))
-            before = now
-    return speeds
+    return [round(speed, 1) for speed in step_speeds(run, steps[0])]

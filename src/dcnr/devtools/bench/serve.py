@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dcnr.cli.processes.recomputing import run_child
 from dcnr.cli.show.output import warn
+from dcnr.devtools.bench.measuring import figure
 from dcnr.errors import ComputeError, UsageError
 
 if TYPE_CHECKING:
@@ -108,16 +109,9 @@ def figures(model: str, context: int, count: int, speeds: Mapping[str, Sequence[
             continue
         goal = GOALS.get((model, context, program), {}).get(count)
         value = median(own / other for own, other in zip(speeds[OWN], samples, strict=True))
-        yield {
-            "bench": "serve",
-            "figure": f"{model}_{context}_{what}",
-            "value": round(value, 4),
-            "unit": "ratio",
-            "against": f"tokens per second of {program} on the same {THREADS} cores",
-            "goal": goal,
-            "holds": None if goal is None else value >= goal,
-            "samples": {name: [round(speed, 2) for speed in speeds[name]] for name in dict.fromkeys((OWN, program))},
-        }
+        against = f"tokens per second of {program} on the same {THREADS} cores"
+        raw = {name: [round(speed, 2) for speed in speeds[name]] for name in dict.fromkeys((OWN, program))}
+        yield figure("serve", f"{model}_{context}_{what}", value, "ratio", against, raw, at_least=goal)
 
 
 class Engine(Protocol):

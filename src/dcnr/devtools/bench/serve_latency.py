@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
+from dcnr.devtools.bench.measuring import figure
 from dcnr.devtools.bench.serve_load import NAME, PROMPT, complete, connected, loaded, serving
 from dcnr.errors import ComputeError
 from dcnr.model import templates
@@ -46,16 +47,8 @@ def divisible() -> Graph:
 
 
 def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[str, Sequence[float]]) -> dict[str, Any]:
-    return {
-        "bench": "serve",
-        "figure": name,
-        "value": round(value, 4),
-        "unit": unit,
-        "against": against,
-        "goal": None,
-        "holds": None,
-        "samples": {key: [round(sample, 4) for sample in values] for key, values in samples.items()},
-    }
+    raw = {key: [round(sample, 4) for sample in values] for key, values in samples.items()}
+    return figure("serve", name, value, unit, against, raw)
 
 
 async def _token_s(answers: Answers, tokens: int) -> float:
@@ -92,16 +85,16 @@ def _first_tokens(local: LocalNetwork, rounds: int) -> Iterator[dict[str, Any]]:
             complete(connection, prompt=prompt, max_tokens=1)
             return time.perf_counter() - begun
 
-        def figure(name: str, about: str, values: list[float]) -> dict[str, Any]:
+        def first_token(name: str, about: str, values: list[float]) -> dict[str, Any]:
             against = f"from the request to the gateway until its response, {about}"
             return _figure(f"first_token_{name}", median(values), "s", against, {"seconds": values})
 
-        yield figure("with_loading", "if no PNode has loaded the model", [seconds(PROMPT)])
+        yield first_token("with_loading", "if no PNode has loaded the model", [seconds(PROMPT)])
         for length in PROMPTS:
             prompts = [draw.choices(_BYTES, k=length) for _ in range(rounds)]
-            yield figure(f"after_{length}", f"for a new prompt of {length} tokens", [*map(seconds, prompts)])
+            yield first_token(f"after_{length}", f"for a new prompt of {length} tokens", [*map(seconds, prompts)])
         about = f"for {len(PROMPT)} more tokens after an earlier prompt of {PROMPTS[-1]}"
-        yield figure("in_a_conversation", about, [seconds([*prompt, *PROMPT]) for prompt in prompts])
+        yield first_token("in_a_conversation", about, [seconds([*prompt, *PROMPT]) for prompt in prompts])
 
 
 async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, tokens: int) -> dict[str, list[float]]:
@@ -113,7 +106,7 @@ async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, token
     speeds: dict[str, list[float]] = {"idle": [], "training": []}
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
         for number in range(rounds):
-            warn(f"answer {number + 1} of {rounds} beside training")
+            warn(f"request {number + 1} of {rounds} during training")
             speeds["idle"].append(1 / await _token_s(answers, tokens))
             run = await net.train(graph, str(text), steps=1_000_000, checkpoint_every=0, seed=number)
             async with aclosing(run.events()) as events:
@@ -122,7 +115,7 @@ async def _beside_training(local: LocalNetwork, graph: Graph, rounds: int, token
                         break
             speeds["training"].append(1 / await _token_s(answers, tokens))
             if (state := (await run.info()).state) != "running":
-                raise ComputeError(f"the session beside the answer is {state}, expected running")
+                raise ComputeError(f"the session beside the request is {state}, expected running")
             await run.stop()
     return speeds
 

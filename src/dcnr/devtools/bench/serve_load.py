@@ -25,6 +25,7 @@ import psutil
 from dcnr.cli.show.output import warn
 from dcnr.config import LIMITS
 from dcnr.data.text.tokenizer import byte_tokenizer
+from dcnr.devtools.bench.measuring import figure
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model import templates
@@ -141,16 +142,11 @@ def pauses(graph: Graph, rounds: int) -> Iterator[dict[str, Any]]:
     with serving(graph, 2) as local:
         pauses_s = asyncio.run(_pauses(local, rounds))
     value = sorted(pauses_s)[len(pauses_s) // 2]
-    yield {
-        "bench": "serve",
-        "figure": "pause_after_a_kill",
-        "value": round(value, 3),
-        "unit": "s",
-        "against": f"an answer of {BEFORE_KILL} tokens goes on at another PNode that has loaded the model",
-        "goal": PAUSE_GOAL_S,
-        "holds": value < PAUSE_GOAL_S,
-        "samples": [round(pause, 3) for pause in pauses_s],
-    }
+    against = f"an answer of {BEFORE_KILL} tokens goes on at another PNode that has loaded the model"
+    raw = [round(pause, 3) for pause in pauses_s]
+    yield figure(
+        "serve", "pause_after_a_kill", round(value, 3), "s", against, raw, goal=PAUSE_GOAL_S, holds=value < PAUSE_GOAL_S
+    )
 
 
 async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
@@ -159,7 +155,7 @@ async def _pauses(local: LocalNetwork, rounds: int) -> list[float]:
     pauses_s = []
     async with connect_async(local.address) as net, net.answers(NAME) as answers:
         for number in range(rounds):
-            warn(f"kill {number + 1} of {rounds} of a PNode that answers")
+            warn(f"kill {number + 1} of {rounds} of a replica")
             for place, child in enumerate(local.pnodes):
                 if not child.running:
                     await asyncio.to_thread(local.start_pnode, place)
@@ -229,16 +225,11 @@ def streams(graph: Graph, count: int = STREAMS, tokens: int = STREAM_TOKENS) -> 
         most = _most_open(watching, count)
         errors = [error for connection in connections if (error := _failure(connection))]
         took_s = time.monotonic() - begun_at
-    yield {
-        "bench": "serve",
-        "figure": "streams_with_an_error",
-        "value": len(errors),
-        "unit": "streams",
-        "against": f"{count} streams of {tokens} tokens through a gateway in {took_s:.0f} s, of which {most} were open at once",
-        "goal": 0,
-        "holds": not errors and most >= count,
-        "samples": errors,
-    }
+    against = (
+        f"{count} streams of {tokens} tokens through a gateway in {took_s:.0f} s, of which {most} were open at once"
+    )
+    holds = not errors and most >= count
+    yield figure("serve", "streams_with_an_error", len(errors), "streams", against, errors, goal=0, holds=holds)
 
 
 def _most_open(connection: http.client.HTTPConnection, count: int) -> int:
@@ -305,16 +296,14 @@ def growth(graph: Graph, count: int) -> Iterator[dict[str, Any]]:
         took_s = time.monotonic() - begun_at
     grown = {name: samples[-1][name] - samples[0][name] for name in samples[0]}
     value = max(grown.values()) / (count - count // SAMPLES)
-    yield {
-        "bench": "serve",
-        "figure": "memory_per_request",
-        "value": round(value),
-        "unit": "bytes",
-        "against": f"{count} requests in {took_s:.0f} s: growth of the process that grows most, since the first tenth of them",
-        "goal": GROWTH_GOAL_BYTES,
-        "holds": value <= GROWTH_GOAL_BYTES,
-        "samples": {name: [sample[name] for sample in samples] for name in grown},
-    }
+    against = (
+        f"{count} requests in {took_s:.0f} s: growth of the process that grows most, since the first tenth of them"
+    )
+    raw = {name: [sample[name] for sample in samples] for name in grown}
+    holds = value <= GROWTH_GOAL_BYTES
+    yield figure(
+        "serve", "memory_per_request", round(value), "bytes", against, raw, goal=GROWTH_GOAL_BYTES, holds=holds
+    )
 
 
 def _ask(local: LocalNetwork, numbers: Sequence[int]) -> None:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import say
 from dcnr.compute import environment
 from dcnr.config import LIMITS
+from dcnr.devtools.bench.measuring import figure, random_tokens
 from dcnr.model import templates
 from dcnr.roles.client import connect
 from dcnr.runtime.supervisor import LocalNetwork
@@ -52,17 +53,11 @@ def measure(rounds: int) -> list[dict[str, Any]]:
     shares = [link / bare for link, bare in pairs]
     speeds = _training(rounds)
     joins = [_join() for _ in range(rounds)]
+    rates = [{"link_bytes_per_s": link, "stream_bytes_per_s": bare} for link, bare in pairs]
+    against = "a gRPC stream over TLS"
+    join_goal = {"goal": JOIN_GOAL_S, "holds": max(joins) <= JOIN_GOAL_S}
     return [
-        {
-            "bench": "tls",
-            "figure": "link_throughput",
-            "value": round(median(shares), 4),
-            "unit": "ratio",
-            "against": "a gRPC stream over TLS",
-            "goal": THROUGHPUT_GOAL,
-            "holds": median(shares) >= THROUGHPUT_GOAL,
-            "samples": [{"link_bytes_per_s": link, "stream_bytes_per_s": bare} for link, bare in pairs],
-        },
+        figure("tls", "link_throughput", median(shares), "ratio", against, rates, at_least=THROUGHPUT_GOAL),
         {
             "bench": "tls",
             "figure": "training_speed",
@@ -71,16 +66,9 @@ def measure(rounds: int) -> list[dict[str, Any]]:
             "against": "the same network without TLS",
             "samples": [{"tls_steps_per_s": tls, "plain_steps_per_s": plain} for tls, plain in speeds],
         },
-        {
-            "bench": "tls",
-            "figure": "join_to_first_task",
-            "value": round(median(joins), 2),
-            "unit": "s",
-            "against": "the start of the command",
-            "goal": JOIN_GOAL_S,
-            "holds": max(joins) <= JOIN_GOAL_S,
-            "samples": joins,
-        },
+        figure(
+            "tls", "join_to_first_task", round(median(joins), 2), "s", "the start of the command", joins, **join_goal
+        ),
     ]
 
 
@@ -273,11 +261,8 @@ def _training(rounds: int) -> list[tuple[float, float]]:
 
 
 def _begin(client: Client) -> Run:
-    import numpy as np
 
-    model = templates.gpt(**MODEL)
-    tokens = np.random.default_rng(0).integers(0, MODEL["vocab"], size=(256, MODEL["context"] + 1))
-    data = {"tokens": tokens[:, :-1].astype(np.int64), "targets": tokens[:, 1:].astype(np.int64)}
+    model, data = templates.gpt(**MODEL), random_tokens(MODEL["vocab"], MODEL["context"], 256)
     return client.train(model, data=data, steps=FIRST_STEPS + STEPS, batch_size=16, microbatches=8, checkpoint_every=0)
 
 

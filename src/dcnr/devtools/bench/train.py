@@ -25,6 +25,7 @@ import psutil
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.data.text import python_corpus
+from dcnr.devtools.bench.measuring import figure
 from dcnr.devtools.bench.stage import stage
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
@@ -131,11 +132,11 @@ def measure(rounds: int) -> Iterator[dict[str, Any]]:
         yield ceiling(count, network[count])
     orchestrator_bytes = [bytes_ for samples in network.values() for bytes_ in samples.orchestrator_bytes]
     yield figure(
-        "orchestrator_resident", max(orchestrator_bytes), "bytes", against="its peak, looked at after every step",
+        "train", "orchestrator_resident", max(orchestrator_bytes), "bytes", against="its peak, looked at after every step",
         goal=ORCHESTRATOR_GOAL_BYTES, holds=max(orchestrator_bytes) < ORCHESTRATOR_GOAL_BYTES,
         samples={"network": orchestrator_bytes},
     )  # fmt: skip
-    yield figure("pnode_resident", max(pnode_bytes), "bytes", samples={"network": pnode_bytes})
+    yield figure("train", "pnode_resident", max(pnode_bytes), "bytes", None, {"network": pnode_bytes})
     yield memory(stages, together, plain_bytes)
     yield factors(network[first], together)
 
@@ -172,10 +173,10 @@ def memory(stages: Sequence[PlacedStage], network: Samples, plain_bytes: Sequenc
         each.append({"vnodes": part.vnodes, "network": pnode, "baseline": plain, "difference": more[-1]})
     value = max(more)
     return figure(
-        "pnode_over_plain_pytorch", value, "bytes",
+        "train", "pnode_over_plain_pytorch", value, "bytes",
         against="one process of 1 thread for each PNode, eager PyTorch, fused AdamW, the same segment and as many "
         f"microbatches in flight ({', '.join(str(part.in_flight) for part in stages)}), its own allocator settings",
-        goal=PNODE_GOAL_BYTES, holds=value <= PNODE_GOAL_BYTES, samples={"pnodes": each},
+        at_most=PNODE_GOAL_BYTES, samples={"pnodes": each},
     )  # fmt: skip
 
 
@@ -184,32 +185,9 @@ def factors(apart: Samples, together: Samples) -> dict[str, Any]:
     peaks = [[max(sizes) for sizes in zip(*samples.pnode_bytes, strict=True)] for samples in (apart, together)]
     value = max(more - less for more, less in zip(*peaks, strict=True))
     return figure(
-        "weight_gradients_step", value, "bytes", against="--weight-gradients microbatch",
+        "train", "weight_gradients_step", value, "bytes", against="--weight-gradients microbatch",
         samples={"step": apart.pnode_bytes, "microbatch": together.pnode_bytes},
     )  # fmt: skip
-
-
-def figure(
-    name: str,
-    value: float,
-    unit: str,
-    *,
-    samples: dict[str, Any],
-    against: str | None = None,
-    goal: float | None = None,
-    holds: bool | None = None,
-) -> dict[str, Any]:
-    """A line of the benchmark. ``holds`` is ``None`` if there is no goal."""
-    return {
-        "bench": "train",
-        "figure": name,
-        "value": value,
-        "unit": unit,
-        "against": against,
-        "goal": goal,
-        "holds": holds,
-        "samples": samples,
-    }
 
 
 def ratio(
@@ -223,15 +201,8 @@ def ratio(
 ) -> dict[str, Any]:
     """Median tokens per second of one side over that of the baseline."""
     value = median(measured.tokens_per_s) / median(baseline.tokens_per_s)
-    return figure(
-        name,
-        round(value, 4),
-        "ratio",
-        against=against,
-        goal=goal,
-        holds=None if goal is None else value >= goal,
-        samples={side: measured.tokens_per_s, "baseline": baseline.tokens_per_s},
-    )
+    samples = {side: measured.tokens_per_s, "baseline": baseline.tokens_per_s}
+    return figure("train", name, value, "ratio", against, samples, at_least=goal)
 
 
 def ceiling(count: int, network: Samples) -> dict[str, Any]:
@@ -241,14 +212,10 @@ def ceiling(count: int, network: Samples) -> dict[str, Any]:
     of the others to fill and drain (Narayanan et al., 2021).
     """
     limits = [BATCH * CONTEXT / (max(stages) + (sum(stages) - max(stages)) / count) for stages in network.compute_s]
-    return figure(
-        f"of_ceiling_{count}",
-        round(median(network.tokens_per_s) / median(limits), 4),
-        "ratio",
-        against="tokens of a step / (slowest PNode + the others' sum / microbatches), in seconds that their compute threads "
-        "were busy per step",
-        samples={"network": network.tokens_per_s, "compute_s": network.compute_s},
-    )
+    against = "tokens of a step / (slowest PNode + the others' sum / microbatches), in seconds that their compute threads were busy per step"
+    samples = {"network": network.tokens_per_s, "compute_s": network.compute_s}
+    value = median(network.tokens_per_s) / median(limits)
+    return figure("train", f"of_ceiling_{count}", value, "ratio", against, samples)
 
 
 def train_once(

@@ -23,6 +23,9 @@ import psutil
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.config import LIMITS
+from dcnr.data.text import python_corpus
+from dcnr.devtools.bench.measuring import figure
+from dcnr.devtools.bench.train import loopback
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.store import StoreQuirks
@@ -161,16 +164,9 @@ def _accusations(pool: ProcessPoolExecutor) -> dict[str, Any]:
             checked += count
             violations += [violation] if violation else []
         seeds = batch.stop
-    return {
-        "bench": "trust",
-        "figure": "false_accusations",
-        "value": len(violations),
-        "unit": f"in {checked:,} results",
-        "against": f"{seeds} simulated sessions with crashes, broken links and other faults, without a liar",
-        "goal": 0,
-        "holds": not violations,
-        "samples": violations,
-    }
+    against = f"{seeds} simulated sessions with crashes, broken links and other faults, without a liar"
+    unit = f"in {checked:,} results"
+    return figure("trust", "false_accusations", len(violations), unit, against, violations, at_most=0)
 
 
 # --- what the checks cost ------------------------------------------------------------------------------------
@@ -231,9 +227,6 @@ def _costs(rounds: int) -> Iterator[dict[str, Any]]:
 
 def _train(net: Client, network: LocalNetwork) -> tuple[float, int]:
     """CPU seconds and bytes of a session, until all its intervals are settled."""
-    from dcnr.data.text import python_corpus
-    from dcnr.devtools.bench.train import loopback
-
     model = net.create_network(templates.gpt(**MODEL))
     data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
     processes = [psutil.Process(child.pid) for child in network.children]
@@ -255,15 +248,6 @@ def _cost(name: str, spent: Mapping[str, list[float]], unit: str) -> dict[str, A
     none, receipts, audits = (median(spent[kind]) for kind in ("none", "receipts", "audits"))
     signing, auditing = (receipts - none) / none, (audits - receipts) / none
     value = signing + LIMITS.audit_floor * auditing
-    return {
-        "bench": "trust",
-        "figure": f"overhead_{name}",
-        "value": round(value, 4),
-        "unit": "share",
-        "receipts": round(signing, 4),
-        "audit_of_everything": round(auditing, 4),
-        "against": f"{unit} of the same training without receipts and audits; {LIMITS.audit_floor:.0%} of the intervals are audited",
-        "goal": COST_GOAL,
-        "holds": value <= COST_GOAL,
-        "samples": dict(spent),
-    }
+    against = f"{unit} of the same training without receipts and audits; {LIMITS.audit_floor:.0%} of the intervals are audited"
+    parts = {"receipts": round(signing, 4), "audit_of_everything": round(auditing, 4)}
+    return figure("trust", f"overhead_{name}", value, "share", against, dict(spent), at_most=COST_GOAL, **parts)

@@ -31,7 +31,7 @@ def chaos(
     lasting: Annotated[
         str,
         typer.Option(
-            "--for", envvar="DCNR_CHAOS_FOR", metavar="DURATION", help="How long to cause faults: 90s, 5m, 1h."
+            "--for", envvar="DCNR_CHAOS_FOR", metavar="DURATION", help="How long to inject faults: 90s, 5m, 1h."
         ),
     ] = "5m",
     kill_every: Annotated[str, typer.Option(metavar="DURATION", help="Average time between faults.")] = "20s",
@@ -47,7 +47,7 @@ def chaos(
     ] = None,
     json: JsonOption = False,
 ) -> None:
-    """Cause faults in a running network, and check a session.
+    """Inject faults into a running network, and check a session.
 
     Random processes of this machine's `dcnr up` are killed, stopped, restarted and cut off: PNodes, and the orchestrator
     that owns the session. At the end, random ranges of steps are recomputed in one process and compared bit by bit. Exits
@@ -78,23 +78,21 @@ def chaos(
             f"--kill-every {kill_every} is too long for --for {lasting}: no fault would happen in time (seed {seed}). "
             f"The first fault comes after {0.5 * every_s:g} to {1.5 * every_s:g} s"
         )
-    progress = (lambda line: None) if json else say
+    echo = (lambda line: None) if json else say
     owners = " or ".join(orchestrator.name for orchestrator in processes.orchestrators)
     with connect(note.address) as net, fault_injector(note.home, note.pid) as injector:
         run = net.session(session)
-        chaos_run = ChaosRun(net, run, injector, planned, progress)
-        progress(
-            f"seed {seed}: {len(planned)} faults in {for_s:g} s among {', '.join(names)} of the session ({owners})"
-        )
+        chaos_run = ChaosRun(net, run, injector, planned, echo)
+        echo(f"seed {seed}: {len(planned)} faults in {for_s:g} s among {', '.join(names)} of the session ({owners})")
         for fault in planned:
-            progress(f"  at {fault.at_s:6.1f} s  {names[fault.victim]}: {fault.what}")
+            echo(f"  at {fault.at_s:6.1f} s  {names[fault.victim]}: {fault.what}")
         chaos_run.run(for_s, windows(seed, for_s=for_s, count=WINDOWS))
         report = chaos_run.report
         if not json:  # Print the table first, because recomputing takes long.
             print_table(COLUMNS, report.table())
         with FORK_SERVERS.hold():  # One process loads torch for all ranges.
             for recorded in chaos_run.recorded:
-                progress(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step} in one process")
+                echo(f"recomputing steps {recorded.base_step + 1} to {recorded.last_step} in one process")
                 try:
                     report.verdicts.append(recompute(net.address, recorded))
                 except DCNRError as error:

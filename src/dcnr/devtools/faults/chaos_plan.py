@@ -45,9 +45,8 @@ class PlannedFault:
 
 def faults(seed: int, *, for_s: float, every_s: float, kinds: Sequence[str], victims: int) -> tuple[PlannedFault, ...]:
     """Faults for ``for_s`` seconds, one every ``every_s`` seconds on average; gaps vary from 0.5 to 1.5 times that."""
-    draw = random.Random(
-        seed
-    ).random  # The only function of the module whose values are the same in every version of Python.
+    # Only ``random()`` gives the same values in every version of Python.
+    draw = random.Random(seed).random
     planned: list[PlannedFault] = []
     at_s = 0.0
     while True:

@@ -35,11 +35,9 @@ class FaultOutcome:
     next_step_s: float | None = None
     """Time from the fault until a step after ``done_before`` was done."""
     regain_s: float | None = None
-    """Time from the fault until the step was done that was running when the network noticed it; ``next_step_s`` if nothing
-    had to be placed again."""
+    """Time from the fault until the step that was running at its detection was done; ``next_step_s`` without a new placement."""
     lost_step: int = -1
-    """The newest step that was done when VNodes were placed again. -1 if that was not reported, for example because the
-    orchestrator was the victim."""
+    """Newest finished step when VNodes were placed again; -1 if that was not reported, as when the orchestrator was the victim."""
 
     @property
     def remark(self) -> str:

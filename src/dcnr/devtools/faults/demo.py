@@ -36,9 +36,10 @@ def demo(
             help=f"Training steps; a PNode is killed after half of them. Default: {STEPS}, with --liar {LIAR_STEPS}.",
         ),
     ] = None,
-    seed: Annotated[int, typer.Option(help="Seed of initial weights and the order of rows.")] = 0,
+    seed: Annotated[int, typer.Option(help="Seed of initial weights and the order of examples.")] = 0,
     liar: Annotated[
-        bool, typer.Option("--liar", help="Do not kill a PNode. Instead, one gives wrong results, and is caught.")
+        bool,
+        typer.Option("--liar", help="Do not kill a PNode. Instead, an audit catches one that lies."),
     ] = False,
 ) -> None:
     """Train a small language model while a PNode is killed or lies.
@@ -75,7 +76,8 @@ def demo(
         with processes as local, connect(local.address) as net:
             say(f"network at {local.address} after {time.monotonic() - begun:.1f} s")
             page = "".join(f"http://{child.address}/" for child in local.gateways)
-            say(f"watch it in a browser: {page}" if page else "its page needs more packages: pip install 'dcnr[http]'")
+            missing = "the dashboard needs more packages: pip install 'dcnr[http]'"
+            say(f"watch it in a browser: {page}" if page else missing)
             network_file = home / "demo.yaml"
             network_file.write_text(dump_network(templates.preset("demo").definition()))
             network, definition = net.network(net.create_network(network_file))

@@ -107,8 +107,8 @@ class Findings:
         self.passed += values["result"] == PASSED
         if values["result"] == PASSED:
             # Afterwards they would only repeat themselves.
-            return [] if self.auditors else [f"{self.names(auditors)} checked {steps} of {self.name(peer)}: correct"]
-        return [f"{steps} of {self.name(peer)} could not be checked: {values['reason'] or 'no other PNode was free'}"]
+            return [] if self.auditors else [f"{self.names(auditors)} audited {steps} of {self.name(peer)}: correct"]
+        return [f"{steps} of {self.name(peer)} could not be audited: {values['reason'] or 'no other PNode was free'}"]
 
 
 def catch(steps: int, seed: int) -> bool:
@@ -126,7 +126,7 @@ def catch(steps: int, seed: int) -> bool:
             bool(findings.auditors),
             f"at step {findings.first_wrong}, by {findings.names(findings.auditors)}" if findings.auditors else "-",
         ),
-        ("nobody else accused", not findings.accused, f"{findings.passed} checks of correct results passed"),
+        ("nobody else accused", not findings.accused, f"{findings.passed} audits of correct results passed"),
         ("bits of an honest run", verdict.equal, f"steps {verdict.base_step + 1} to {verdict.last_step}"),
     ]
     say("")
@@ -145,10 +145,8 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVe
 
     say("starting an orchestrator and four PNodes as a test network, where PNodes may misbehave")
     with LocalNetwork(home / "network", 4, 1, untrusted=UNTRUSTED) as local, connect(local.address) as net:
-        say(f"PNode {LIAR + 1} belongs to a stranger. On purpose, it {TEXTS[KIND]}")
-        say(
-            f"PNode {TRUSTED + 1} belongs to the founder of the network, who vouches for it. The others belong to other strangers"
-        )
+        say(f"PNode {LIAR + 1} is untrusted. On purpose, it {TEXTS[KIND]}")
+        say(f"PNode {TRUSTED + 1} is trusted, because the network's founder certifies it. The others are untrusted")
         findings = Findings(numbers={child.peer: number for number, child in enumerate(local.pnodes, 1)})
         free = [child.peer for child in local.pnodes[TRUSTED + 1 :]]
         for peer in free:
@@ -186,7 +184,7 @@ def _follow(net: Client, run: Run, findings: Findings, free: Sequence[str]) -> N
         if placed == 1:
             for peer in free:
                 net.drain(peer, on=False)
-            say(f"{findings.names(free)} have no work, so they check that of others")
+            say(f"{findings.names(free)} have no work, so they audit that of the others")
         for node in net.nodes():
             if node.quarantine and node.descriptor.peer not in quarantined:
                 quarantined.add(node.descriptor.peer)

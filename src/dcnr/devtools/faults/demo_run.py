@@ -342,7 +342,7 @@ class DemoRun:
         self._background(self._nodes, self._polled)
 
     def _nodes(self) -> Any:
-        """The PNodes, or ``None`` if there was no answer. The next poll may get one."""
+        """Ask the orchestrator for its PNodes; ``None`` if it does not respond. The next poll retries."""
         try:
             return self._net.nodes()
         except DCNRError:

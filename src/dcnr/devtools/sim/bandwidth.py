@@ -16,10 +16,10 @@ from numpy.typing import NDArray
 
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.store import Columns, DataService, Store
+from dcnr.devtools.sim.store import Columns, DataService, Store, TransferEffect
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.flow import Asked
-from dcnr.machine import Download, Obtain, Upload
+from dcnr.machine import Upload
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +132,7 @@ class ThrottledDataService(DataService):
         """Running transfers, by the requesting process and the id of its effect."""
         self.on_carried: Callable[[Process, Process, bytes, int], None] = lambda source, sink, data, size_bytes: None
 
-    async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
+    async def _carry(self, source: Process, sink: Process, effect: TransferEffect, data: bytes) -> bool:
         uploads = isinstance(effect, Upload)
         if source.machine is None or sink.machine is None:
             return False

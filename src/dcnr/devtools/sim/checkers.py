@@ -253,12 +253,8 @@ class WorldChecker:
                 continue
             if frame.session != checker.session:
                 raise Violation("FrameFence", f"{frame} is consumed in session {checker.session}")
-            if (frame.edge, frame.direction, frame.step, frame.microbatch) != (
-                edge,
-                direction,
-                task.step,
-                task.microbatch,
-            ):
+            expected = (edge, direction, task.step, task.microbatch)
+            if (frame.edge, frame.direction, frame.step, frame.microbatch) != expected:
                 raise Violation("FrameFence", f"{frame} is consumed as {edge} {task.step}/{task.microbatch}")
             if frame.target_incarnation != process.incarnation:
                 raise Violation("FrameFence", f"a frame for {frame.target_incarnation} is consumed")
@@ -344,10 +340,10 @@ def _awaited_by(flow: Any) -> object:
 class SessionChecker:
     """Checks the invariants of one session. Methods raise :class:`Violation`."""
 
-    def __init__(self, world: Timeline, store: Store, world_checker: WorldChecker, oracle: Oracle) -> None:
+    def __init__(self, world: Timeline, store: Store, parent: WorldChecker, oracle: Oracle) -> None:
         self._world = world
         self._store = store
-        self._world_checker = world_checker
+        self._parent = parent
         self.oracle = self._oracle = oracle
         self.log: list[Entry] = []
         self.state = SessionState()
@@ -425,7 +421,7 @@ class SessionChecker:
     def _placed(self, entry: Entry) -> None:
         if entry.kind is Kind.ROLLBACK:
             self.rollbacks += 1
-            causes = self._world_checker.causes + self._no_room
+            causes = self._parent.causes + self._no_room
             # A PNode that misbehaves may have less memory than it announced, and what it has done is undone when it is found.
             if self.rollbacks > causes and not self._world.has_liars:
                 raise Violation("LiveAndCalm", f"rollback {self.rollbacks} after {causes} faults that may cost one")
@@ -448,10 +444,7 @@ class SessionChecker:
         data = self._store.objects.get(manifest_key(self.session, base.manifest))
         if data is None or base.step <= self.state.newest().step:
             raise Violation("CheckpointAtomic", f"base {base} is no commit and no newer manifest")
-        try:
-            manifest = CheckpointManifest.from_bytes(data, base.manifest)
-        except ProtocolError as error:
-            raise Violation("CheckpointAtomic", str(error)) from error
+        manifest = _parse_manifest(data, base.manifest)
         newest = self.state.newest()
         for vnode in self._oracle.kernels.stateful:
             version = self._oracle.version(vnode, base.step)
@@ -467,7 +460,7 @@ class SessionChecker:
                 stored.sha256 not in (hashlib.sha256(each).hexdigest() for each in (expected, *released))
                 or stored.version != version
             ):
-                self._world_checker.report_mismatch(f"state of {vnode} in base {base} is not the oracle's")
+                self._parent.report_mismatch(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
             holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
             if vnode in self._oracle.kernels.updated and not holders:
@@ -479,7 +472,7 @@ class SessionChecker:
                         "CheckpointAtomic", f"{process.name} has deleted the state of {vnode} of base {base}"
                     )
         if manifest.losses != tuple((t, self._oracle.loss(t)) for t in range(newest.step + 1, base.step + 1)):
-            self._world_checker.report_mismatch(f"losses of base {base} are {manifest.losses}")
+            self._parent.report_mismatch(f"losses of base {base} are {manifest.losses}")
         self.marks_used += 1
 
     @property
@@ -496,10 +489,7 @@ class SessionChecker:
         data = objects.get(manifest_key(self.session, base.manifest))
         if data is None:
             raise Violation("CheckpointAtomic", f"Commit({base.step}) names a manifest that is not stored")
-        try:
-            manifest = CheckpointManifest.from_bytes(data, base.manifest)
-        except ProtocolError as error:
-            raise Violation("CheckpointAtomic", str(error)) from error
+        manifest = _parse_manifest(data, base.manifest)
         self.manifests[base.manifest] = manifest
         self.restorable(base)
         for vnode, stored in manifest.states.items():
@@ -517,7 +507,7 @@ class SessionChecker:
             raise Violation("CheckpointAtomic", f"manifest {base.step} after {previous.step} has losses of {steps}")
         for step, loss in manifest.losses:
             if loss != self._oracle.loss(step):
-                self._world_checker.report_mismatch(
+                self._parent.report_mismatch(
                     f"loss of step {step} in a manifest is {loss!r}, not {self._oracle.loss(step)!r}"
                 )
 
@@ -538,9 +528,7 @@ class SessionChecker:
             version = self._oracle.version(vnode, base.step)
             expected = self._oracle.stored(vnode, base.step).to_bytes()
             if data != expected or stored.version != version:
-                self._world_checker.report_mismatch(
-                    f"state of {vnode} in Commit({base.step}) is not the oracle's: {data!r}"
-                )
+                self._parent.report_mismatch(f"state of {vnode} in Commit({base.step}) is not the oracle's: {data!r}")
 
     def deleted(self, key: str) -> None:
         """Check that no object of a valid commit or of the base is deleted, unless the session is."""
@@ -596,24 +584,24 @@ class SessionChecker:
                 oracle.state(message.step)
                 key = (message.edge, message.direction, message.step, message.microbatch)
                 if message.tensor.digest != oracle.tensors[key]:
-                    self._world_checker.report_mismatch(
+                    self._parent.report_mismatch(
                         f"frame {key} carries {message.tensor.digest}, not {oracle.tensors[key]}"
                     )
             case m.Loss():
                 oracle.state(message.step)
                 expected = oracle.losses[message.vnode, message.step, message.microbatch]
                 if message.loss != expected:
-                    self._world_checker.report_mismatch(f"{message} is not {expected!r}")
+                    self._parent.report_mismatch(f"{message} is not {expected!r}")
             case m.StepSummaries():
                 oracle.state(message.step)
                 for s in message.summaries:
                     if s.grad_sq != oracle.grad_squares[s.vnode, message.step]:
-                        self._world_checker.report_mismatch(f"{s} of step {message.step} is not the oracle's")
+                        self._parent.report_mismatch(f"{s} of step {message.step} is not the oracle's")
             case m.StepClose():
                 oracle.state(message.step)
                 if message.grad_scale != oracle.scales[message.step]:
-                    self._world_checker.report_mismatch(
-                        f"StepClose({message.step}) has {message.grad_scale!r}, not {oracle.scales[message.step]!r}",
+                    self._parent.report_mismatch(
+                        f"StepClose({message.step}) has {message.grad_scale!r}, not {oracle.scales[message.step]!r}"
                     )
             case m.TicketAnswer(accepted=True):
                 self._accepted(process, message)
@@ -621,7 +609,7 @@ class SessionChecker:
                 self.refused_us = self._world.now_us
                 # Another session may have used the memory meanwhile. With a single session, no PNode may get more than fits.
                 no_room = missing > 0 or bool(self._oracle.recipe.gradient_bits)  # It updates one model at a time.
-                self._no_room += no_room and len(self._world_checker.sessions) > 1
+                self._no_room += no_room and len(self._parent.sessions) > 1
             case m.OpenMicrobatch():
                 self._opened(message)
             case m.Work(epoch=epoch) if epoch == self.state.epoch and self._gathered == self.state.instance:
@@ -660,6 +648,13 @@ class SessionChecker:
         window = self._placements[message.instance].window
         if len(self._open) > window:
             raise Violation("BoundedConserved", f"{len(self._open)} microbatches are open in a window of {window}")
+
+
+def _parse_manifest(data: bytes, sha256: Sha256) -> CheckpointManifest:
+    try:
+        return CheckpointManifest.from_bytes(data, sha256)
+    except ProtocolError as error:
+        raise Violation("CheckpointAtomic", str(error)) from error
 
 
 def _untyped(kind: str, data: Mapping[str, Any]) -> str:

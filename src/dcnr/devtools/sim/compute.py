@@ -53,6 +53,12 @@ def rows_digest(dataset: DatasetId, split: str, rows: Sequence[int], column: str
     return 2 * digest("rows", dataset, split, column, *rows)
 
 
+def columns_read(network: Network) -> tuple[str, ...]:
+    """Return the names of the dataset columns that a model's inputs and losses read, each once."""
+    inputs, costs = network.definition.inputs, network.definition.costs
+    return tuple(dict.fromkeys((*(entry.column for entry in inputs), *(cost.target for cost in costs))))
+
+
 @dataclass(slots=True)
 class State:
     """A VNode's weights, optimizer state and gradient sums in the compute worker."""
@@ -251,14 +257,10 @@ class Oracle:
         """Compute a microbatch as a contributor does. Returns its losses, the gradient of each use of a weight, and the columns read."""
         sums: dict[VNodeId, list[Digest]] = {}
         rows, losses, _ = self._pass(step, microbatch, weights, sums)
-        definition = self.network.definition
-        names = dict.fromkeys(
-            (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
-        )
         return (
-            tuple(losses[cost.node_id] for cost in definition.costs),
+            tuple(losses[cost.node_id] for cost in self.network.definition.costs),
             {use: value for use, (value,) in sums.items()},
-            tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in names),
+            tuple(rows_digest(self.rows.dataset, "train", rows, name) for name in columns_read(self.network)),
         )
 
     def evaluation(self, step: int, rows: int) -> tuple[float, tuple[float, ...]]:

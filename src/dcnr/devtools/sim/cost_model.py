@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any
 
+from dcnr.devtools.sim.compute import columns_read
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.worker import KernelError
 from dcnr.ids import SessionId, Sha256, VNodeId
@@ -37,10 +38,8 @@ class CostModel:
     def __init__(self, network: Network, recipe: Recipe, costs: ModelCosts) -> None:
         self.costs = costs
         self.microbatches, self.delay = recipe.microbatches, recipe.delay
-        definition = network.definition
-        named = (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
-        self.columns = tuple(dict.fromkeys(named))
-        self.losses = (1.0,) * len(definition.costs)
+        self.columns = columns_read(network)
+        self.losses = (1.0,) * len(network.definition.costs)
         self.weights_bytes = (1 + recipe.delay) * sum(info.parameter_bytes for info in network.vnodes.values())
         self.state_bytes: dict[VNodeId, int] = {}
         """Size of each VNode's state: weights, optimizer state, and with a delay the weights before the newest update."""

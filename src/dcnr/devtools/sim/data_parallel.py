@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Any, Final
 
-from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, digest
+from dcnr.devtools.sim.compute import NAN, Digest, Oracle, State, columns_read, digest
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
@@ -167,12 +167,9 @@ class ModelExecutor:
         earlier = {vnode: weights.get(VNodeId(_EARLIER + vnode), each) for vnode, each in self._weights.items()}
         self._steps = {task.step + 1: _StepGradients(weights=earlier)}
         self._advance_to(oracle, task.step)
-        definition = oracle.network.definition
-        columns = dict.fromkeys(
-            (*(entry.column for entry in definition.inputs), *(cost.target for cost in definition.costs))
-        )
+        columns = columns_read(oracle.network)
         read = _version(recipe.forward_version(task.step + 1), self._steps[task.step + 1].weights)
-        return t.Opened(columns=tuple(columns), version=_version(self.step, self._weights), earlier=read, seconds=0.0)
+        return t.Opened(columns=columns, version=_version(self.step, self._weights), earlier=read, seconds=0.0)
 
     def _earlier(self) -> Mapping[VNodeId, Digest]:
         """Return the one-step-old weights that the next step reads; empty without a delay."""

@@ -49,7 +49,7 @@ class Faults:
         self._opened = 0
         for fault in scenario.faults:
             if fault.trigger == "time":
-                world.at_us(fault.when, self._injector(fault))
+                world.at_us(fault.when, partial(self._inject, fault))
             else:
                 self._waiting.setdefault((fault.trigger, fault.when), []).append(fault)
         for time_us in scenario.breaks_us:
@@ -78,10 +78,7 @@ class Faults:
 
     def _trigger(self, name: str, number: int) -> None:
         for fault in self._waiting.pop((name, number), []):
-            self._world.after(fault.delay_us, self._injector(fault))
-
-    def _injector(self, fault: ScenarioFault) -> Callable[[], None]:
-        return lambda: self._inject(fault)
+            self._world.after(fault.delay_us, partial(self._inject, fault))
 
     def _ends_in(self, after_us: int, *, disturbs: bool = True) -> None:
         """Record that a fault ends after ``after_us``. ``disturbs``: suspend the liveness checks until then."""
@@ -226,8 +223,7 @@ class Faults:
     def _temporary(
         self, fault: ScenarioFault, switch: Callable[[bool], None], begins: str, ends: str, *, more_us: int = 0
     ) -> None:
-        """Inject a temporary fault: call ``switch(True)`` now and ``switch(False)`` at its end. ``more_us``: how long its effects outlast
-        it."""
+        """Inject a fault by calling ``switch(True)`` now and ``switch(False)`` at its end. Its effects last ``more_us`` longer."""
 
         def end() -> None:
             self._world.line(None, ends)

@@ -128,7 +128,7 @@ class InferenceClients:
         await asyncio.sleep(draw.uniform(0, _ARRIVALS_US / 1e6))
         seed, length = draw.getrandbits(16), draw.randint(1, 20)
         text = [draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6))]
-        prompt_tokens, finish = len(text), ""
+        start, finish = len(text), ""
         try:
             async with aclosing(inference.stream(tuple(text), max_tokens=length, seed=seed)) as chunks:
                 async for chunk in chunks:
@@ -136,14 +136,12 @@ class InferenceClients:
                     for token in chunk.tokens:
                         model = self._world.servings.names[chunk.fingerprint.partition("-")[0]]
                         if token != next_token(model, text, seed):
-                            raise Violation(
-                                "Answers", f"token {len(text) - prompt_tokens + 1} of answer {number} is wrong"
-                            )
+                            raise Violation("Answers", f"token {len(text) - start + 1} of answer {number} is wrong")
                         text.append(token)
                         self._tokens += 1
                         self._on_token(self._tokens)
         except DCNRError as error:
             raise Violation("Answers", f"question {number} is not answered: {type(error).__name__}: {error}") from error
-        if len(text) - prompt_tokens != length or not finish:
-            raise Violation("Answers", f"answer {number} ends after {len(text) - prompt_tokens} of {length} tokens")
+        if len(text) - start != length or not finish:
+            raise Violation("Answers", f"answer {number} ends after {len(text) - start} of {length} tokens")
         del self.open[number]

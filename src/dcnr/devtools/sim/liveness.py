@@ -134,11 +134,8 @@ class LivenessChecker:
                 snapshots = self._snapshots[session]
                 snapshots.step = max(snapshots.step, step)
                 if guard and snapshots.requested_us is None:
-                    snapshots.requested, snapshots.requested_us, snapshots.requested_step = (
-                        True,
-                        self._world.now_us,
-                        step,
-                    )
+                    snapshots.requested = True
+                    snapshots.requested_us, snapshots.requested_step = self._world.now_us, step
             case m.Marked(session=session, step=step) if process.role == "orchestrator":
                 snapshots = self._snapshots[session]
                 if step and snapshots.requested_us is not None and step >= snapshots.requested_step:
@@ -171,11 +168,8 @@ class LivenessChecker:
         if step <= snapshots.step or due:
             return
         snapshots.step = step
-        calm = (
-            self._patience_us > 0
-            and self.disturbed_until_us < snapshots.began_us
-            and session not in self._snapshot_failed
-        )
+        undisturbed = self.disturbed_until_us < snapshots.began_us and session not in self._snapshot_failed
+        calm = self._patience_us > 0 and undisturbed
         least_us = 1.1e6 * world.limits.peer_snapshot_least_s
         hosts = [p for p in world.processes if p.role == "pnode"]
         ready = len(hosts) > 1 and all(p.machine is not None and owner.peer in p.links for p in hosts)

@@ -21,15 +21,7 @@ from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.mirror_checker import MirrorChecker
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process
-from dcnr.devtools.sim.run import (
-    SeedResult,
-    add_orchestrator,
-    add_pnode,
-    columns,
-    dataset,
-    memory_of_pnodes,
-    slowest_us,
-)
+from dcnr.devtools.sim.run import SeedResult, add_orchestrator, add_pnode, columns, dataset, pnode_memory, slowest_us
 from dcnr.devtools.sim.scenario import Only, Scenario, scenario
 from dcnr.devtools.sim.store import DataService, Store, StoreEffects, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore
@@ -107,7 +99,7 @@ class TwoStores(World):
         """Orchestrators that have ended because their store was continued."""
         self.old = [add_orchestrator(self, machines, plan, n) for n in range(plan.orchestrators)]
         self.heir = add_orchestrator(self, machines, plan, 0, "heir")
-        memory_bytes = memory_of_pnodes(plan, network, machines.solve)
+        memory_bytes = pnode_memory(plan, network, machines.solve)
         self.pnodes = [add_pnode(self, machines, plan, n, memory_bytes) for n in range(plan.pnodes)]
         parts = [
             *map(shard_key, described.shard_sizes()),
@@ -281,8 +273,7 @@ class _LossScript:
             world.launch(process)
 
     def _must_notice(self) -> bool:
-        """Whether an old orchestrator that starts now must learn, from the mirror or a PNode, that its store is superseded before it
-        writes."""
+        """Whether an old orchestrator that starts now must learn from the mirror or a PNode, before it writes, that it is superseded."""
         world = self.world
         pnode_knows = any(p.machine is not None and not p.paused and world.heir.peer in p.links for p in world.pnodes)
         return BEGUN in world.mirror.objects and pnode_knows

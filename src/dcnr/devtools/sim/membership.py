@@ -63,12 +63,7 @@ class SharedCommunity(Community):
 def founded(orchestrators: Sequence[Signer], verify: Verify) -> SharedCommunity:
     """Create a community with these orchestrators. The signatures of its charter are not checked."""
     names = tuple(signer.key.hex() for signer in orchestrators)
-    charter = Charter(
-        name="simulated",
-        keys=names[:1],
-        orchestrators=names,
-        open=True,
-    )
+    charter = Charter(name="simulated", keys=names[:1], orchestrators=names, open=True)
     payload = charter.to_bytes()
     charters = Charters(id_of(payload), lambda envelope: (envelope, frozenset(names[:1])))
     charters.offer([payload])

@@ -110,14 +110,14 @@ def columns(context: int) -> dict[str, tuple[tuple[int, ...], str]]:
     return dict.fromkeys(("x", "y", "z"), ((4,), "float32"))
 
 
-def memory_of_pnodes(plan: Scenario, network: Network, solve: Any) -> int:
+def pnode_memory(plan: Scenario, network: Network, solve: Any) -> int:
     """Return the memory of each PNode: plenty, or so little that only all of them together can hold the model for one session."""
     if plan.memory_share == 0:
         return 1 << 32
     smallest = 1 << 10
     while True:
         candidates = [
-            Candidate(peer=_peer(n), numeric_class=_class(plan, n), gflops=1.0, memory_bytes=smallest)
+            Candidate(peer=peer_id(n), numeric_class=_class(plan, n), gflops=1.0, memory_bytes=smallest)
             for n in range(plan.pnodes)
         ]
         problems = [
@@ -226,7 +226,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         trace=trace,
     )
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
-    memory_bytes = memory_of_pnodes(plan, network, solve)
+    memory_bytes = pnode_memory(plan, network, solve)
     orchestrators = [add_orchestrator(world, machines, plan, number) for number in range(plan.orchestrators)]
     pnodes = [add_pnode(world, machines, plan, number, memory_bytes) for number in range(plan.pnodes)]
     if plan.community:
@@ -238,6 +238,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):
         process.clock_ppm = clock_ppm
     definition = canonical_json(network.definition)
+    nonces = ("the-only-session", "the-other-session")
     clients = [
         TrainingClient(
             world,
@@ -246,12 +247,11 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
             manifest.id,
             checkers,
             nonce,
-            first_orchestrator,
+            first,
             init_from=f"release {number}" if plan.released else "",
         )
-        for number, (checkers, nonce, first_orchestrator) in enumerate(
-            zip(world.checker.sessions, ("the-only-session", "the-other-session"), (0, int(plan.apart)), strict=False),
-            1,
+        for number, (checkers, nonce, first) in enumerate(
+            zip(world.checker.sessions, nonces, (0, int(plan.apart)), strict=False), 1
         )
     ]
     for number, each in enumerate(oracles if plan.released else (), 1):
@@ -365,7 +365,7 @@ def _check_ending(client: TrainingClient, faults: Faults, not_finite: bool) -> N
         raise Violation("LiveAndCalm", f"the session is {client.ended} without a reason")
 
 
-def _peer(seed: int) -> PeerId:
+def peer_id(seed: int) -> PeerId:
     return PeerId(f"{seed:032x}")
 
 
@@ -389,9 +389,9 @@ def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: i
     process = Process(
         name=name,
         role="orchestrator",
-        peer=_peer(world.random.getrandbits(128)),
+        peer=peer_id(world.random.getrandbits(128)),
         address=f"{name}:50050",
-        capabilities=_capabilities(name, "", 0, 1.0),
+        capabilities=capabilities_of(name, "", 0, 1.0),
         build=build,
         speed=1.0,
     )
@@ -401,7 +401,7 @@ def add_orchestrator(world: World, machines: Machines, plan: Scenario, number: i
 
 def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, memory_bytes: int) -> Process:
     name = f"pnode-{number + 1}"
-    capabilities = _capabilities(name, _class(plan, number), memory_bytes, plan.speeds[number])
+    capabilities = capabilities_of(name, _class(plan, number), memory_bytes, plan.speeds[number])
     if plan.recipe.gradient_bits:
         capabilities = replace(capabilities, contributing_class=capabilities.numeric_class)
 
@@ -421,7 +421,7 @@ def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, mem
     process = Process(
         name=name,
         role="pnode",
-        peer=_peer(world.random.getrandbits(128)),
+        peer=peer_id(world.random.getrandbits(128)),
         address=f"127.0.0.{number + 1}:50051",
         capabilities=capabilities,
         build=build,
@@ -431,7 +431,7 @@ def add_pnode(world: World, machines: Machines, plan: Scenario, number: int, mem
     return process
 
 
-def _capabilities(name: str, numeric_class: str, memory_bytes: int, speed: float) -> Capabilities:
+def capabilities_of(name: str, numeric_class: str, memory_bytes: int, speed: float) -> Capabilities:
     return Capabilities(
         cores=1,
         memory_bytes=memory_bytes,
@@ -445,12 +445,12 @@ def _capabilities(name: str, numeric_class: str, memory_bytes: int, speed: float
     )
 
 
-def _one(seed: int, trace: bool = False, only: Only = WHOLE) -> SeedResult:
-    return run_seed(seed, trace=trace, only=only)
-
-
 def run(
-    seeds: Sequence[int], jobs: int = 1, trace: bool = False, only: Only = WHOLE, one: Callable[..., SeedResult] = _one
+    seeds: Sequence[int],
+    jobs: int = 1,
+    trace: bool = False,
+    only: Only = WHOLE,
+    one: Callable[..., SeedResult] = run_seed,
 ) -> Iterator[SeedResult]:
     """Run the seeds in ``jobs`` processes and yield their results in order. ``one`` runs a single seed."""
     if jobs <= 1:

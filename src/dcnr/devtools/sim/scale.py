@@ -19,11 +19,10 @@ from dcnr.devtools.sim.bandwidth import Bandwidth, SharedBandwidth, ThrottledDat
 from dcnr.devtools.sim.cost_model import CostModel, CostModelExecutor, kind_of
 from dcnr.devtools.sim.driver import Driver
 from dcnr.devtools.sim.process import Process, StartArguments
-from dcnr.devtools.sim.run import dataset
+from dcnr.devtools.sim.run import capabilities_of, dataset, peer_id
 from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -36,7 +35,7 @@ from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.dataset import manifest_key
 from dcnr.session.events import LAST_KINDS, Placed, StepDone, parse
-from dcnr.session.recipe import FEATURES, Recipe
+from dcnr.session.recipe import Recipe
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
 """Bandwidth of the orchestrator, which has the store."""
@@ -48,14 +47,7 @@ _JOINING_US = 5_000_000
 _PAUSE_BYTES = 64 << 10
 """Bandwidth shares are recomputed at most once in the time that a PNode needs to upload this many bytes."""
 _CHANGES = t.Open | t.UpdateModel | t.ApplyUpdate | t.Close
-_STRETCHED_LIMITS = (
-    "heartbeat_interval_s",
-    "yellow_after_s",
-    "red_after_s",
-    "red_most_s",
-    "stored_repeat_s",
-    "lease_s",
-)
+_STRETCHED = ("heartbeat_interval_s", "yellow_after_s", "red_after_s", "red_most_s", "stored_repeat_s", "lease_s")
 _BATCH_US = 10_000
 """Duration of a batch of events, after which the driver of a busy orchestrator asks for the next deadline."""
 _CLASS = "1" * 64
@@ -82,13 +74,13 @@ class ScaleSetting:
 
     @property
     def limits(self) -> Limits:
-        return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED_LIMITS})
+        return replace(LIMITS, **{name: getattr(LIMITS, name) * self.heartbeat_factor for name in _STRETCHED})
 
     def problem(self) -> Problem:
         """Return the placement problem that ``dcnr plan`` would solve for this setting."""
         candidates = (
             candidate(
-                _peer(number),
+                peer_id(number),
                 _capabilities(f"pnode-{number}", gflops, self.line),
                 MEMORY_BYTES,
                 upload_bytes_per_s=self.line.up_bytes_per_s,
@@ -227,7 +219,7 @@ class ScaleWorld(Driver):
         process = Process(
             name=name,
             role=role,
-            peer=_peer(self.random.getrandbits(128)),
+            peer=peer_id(self.random.getrandbits(128)),
             address=f"{name}:50051",
             capabilities=_capabilities(name, gflops, line),
             build=build,
@@ -398,21 +390,7 @@ class ScaleWorld(Driver):
         return e.Computed(task=compute.task, result=result)
 
 
-def _peer(number: int) -> PeerId:
-    return PeerId(f"{number:032x}")
-
-
 def _capabilities(name: str, gflops: float, line: Bandwidth) -> m.Capabilities:
-    return m.Capabilities(
-        cores=1,
-        memory_bytes=MEMORY_BYTES,
-        architecture="simulated",
-        numeric_class=_CLASS,
-        class_facts=("simulated",),
-        gflops=gflops,
-        threads=1,
-        hostname=name,
-        features=tuple(FEATURES),
-        contributing_class=_CLASS,
-        upload_limit_bytes_per_s=line.up_bytes_per_s,  # In place of the I/O code's measurement.
-    )
+    """Return a PNode's capabilities. The upload limit stands in for the bandwidth that real I/O code measures."""
+    basic = capabilities_of(name, _CLASS, MEMORY_BYTES, 1.0)
+    return replace(basic, gflops=gflops, contributing_class=_CLASS, upload_limit_bytes_per_s=line.up_bytes_per_s)

@@ -426,8 +426,7 @@ def _second(seed: int, plan: Scenario) -> Scenario:
 
 
 def _disks(seed: int, plan: Scenario) -> Scenario:
-    """Every third seed has such slow disks or large states that a copy is not written before the next one. In every sixth seed a
-    disk is full for some time."""
+    """In every third seed, make writing a state so slow that it is not done before the next. In every sixth, fill a disk for some time."""
     draw = random.Random(f"disks {seed}")
     slow_us = draw.choice((100_000, 500_000, 1_500_000))
     if draw.random() < 1 / 3:
@@ -463,8 +462,7 @@ def _store(seed: int, plan: Scenario) -> Scenario:
 
 
 def _split_brain(seed: int, plan: Scenario) -> Scenario:
-    """Add a split brain: the owner is paused or loses the store while its PNodes still reach it, and the same happens to its successor when
-    the first one is back."""
+    """Add a split brain: the owner is paused or loses the store while its PNodes still reach it; on its return, so does its successor."""
     draw = random.Random(f"duel {seed}")
     if plan.orchestrators == 1 or draw.random() < 2 / 3:
         return plan

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from dcnr import machine as e
 from dcnr.devtools.sim.compute import rows_digest
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process
@@ -20,32 +21,6 @@ from dcnr.devtools.sim.timeline import Timeline
 from dcnr.errors import Refused, StoreUnavailable
 from dcnr.flow import Asked, Flow, Flows
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import (
-    Download,
-    Downloaded,
-    Event,
-    Fetched,
-    FetchRetained,
-    Kept,
-    ObjectRefused,
-    Obtain,
-    StoreCheck,
-    StoreChecked,
-    StoreCopy,
-    StoreCreate,
-    StoreCreated,
-    StoredWeights,
-    StoreFailed,
-    StoreGet,
-    StoreGot,
-    StoreList,
-    StoreListed,
-    StoreTaken,
-    StoreWeights,
-    TransferFailed,
-    Upload,
-    Uploaded,
-)
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
 from dcnr.protocol.messages import RowsRef
@@ -54,7 +29,8 @@ from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
 Callback = Callable[[Any], None]
-StoreCall = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights
+StoreCall = e.StoreCreate | e.StoreGet | e.StoreList | e.StoreCheck | e.StoreCopy | e.StoreWeights
+TransferEffect = e.Download | e.Obtain | e.Upload
 Columns = Mapping[str, tuple[tuple[int, ...], str]]
 """Shape of one example and dtype, for each column of a dataset."""
 
@@ -257,53 +233,53 @@ class StoreEffects:
     def perform(self, process: Process, effect: StoreCall) -> None:
         life = process.life
 
-        def deliver(event: Event) -> None:
+        def deliver(event: e.Event) -> None:
             if process.life == life:
                 self._world.on(process, lambda: self._world.deliver(process, event))
 
         self._flows.start(self._answer(process, effect), deliver)
 
-    async def _answer(self, process: Process, effect: StoreCall) -> Event:
+    async def _answer(self, process: Process, effect: StoreCall) -> e.Event:
         try:
             return await self._outcome(process, effect)
         except StoreUnavailable as error:
-            return StoreFailed(id=effect.id, reason=str(error))
+            return e.StoreFailed(id=effect.id, reason=str(error))
 
-    async def _outcome(self, process: Process, effect: StoreCall) -> Event:
+    async def _outcome(self, process: Process, effect: StoreCall) -> e.Event:
         id = effect.id
         damaged: dict[str, str] = {}
         match effect:
-            case StoreCreate(key=key, data=data):
+            case e.StoreCreate(key=key, data=data):
                 existing = await self._created(process, key, data)
-                return StoreCreated(id=id) if existing is None else StoreTaken(id=id, data=existing)
-            case StoreGet(key=key):
-                return StoreGot(id=id, data=await self._read(process, key))
-            case StoreList(prefix=prefix):
+                return e.StoreCreated(id=id) if existing is None else e.StoreTaken(id=id, data=existing)
+            case e.StoreGet(key=key):
+                return e.StoreGot(id=id, data=await self._read(process, key))
+            case e.StoreList(prefix=prefix):
                 await self._read(process, prefix)
-                return StoreListed(id=id, keys=self._store.listed(prefix))
-            case StoreCheck(keys=keys):
+                return e.StoreListed(id=id, keys=self._store.listed(prefix))
+            case e.StoreCheck(keys=keys):
                 for key in keys:
                     result = await self._read(process, key)
                     if result is None:
                         damaged[key] = "missing"
                     elif hashlib.sha256(result).hexdigest() != key.rsplit("/", 1)[-1].split(".", 1)[0]:
                         damaged[key] = "the hash of its bytes is wrong"
-            case StoreCopy(pairs=pairs):
+            case e.StoreCopy(pairs=pairs):
                 for source, target in pairs:
                     result = await self._read(process, source)
                     if result is None:
                         damaged[source] = "missing"
                     else:
                         await self._created(process, target, result)
-            case StoreWeights(source=source):
+            case e.StoreWeights(source=source):
                 result = await self._read(process, source)
                 if result is None:
-                    return StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
+                    return e.StoredWeights(id=id, sha256=Sha256(""), size_bytes=0, damaged=f"{source} is missing")
                 weights = json_bytes(json.loads(result) | {"version": 0})
                 sha256 = Sha256(hashlib.sha256(weights).hexdigest())
                 await self._created(process, weights_key(sha256), weights)
-                return StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
-        return StoreChecked(id=id, damaged=damaged)
+                return e.StoredWeights(id=id, sha256=sha256, size_bytes=len(weights))
+        return e.StoreChecked(id=id, damaged=damaged)
 
     async def _created(self, process: Process, key: str, data: bytes) -> bytes | None:
         return _outcome(await Asked(lambda then: self._store.create(process, key, data, then)))
@@ -358,7 +334,7 @@ class DataService:
         process: Process,
         peer: PeerId,
         serve: Callable[[Process], Flow[Any]],
-        end: Callable[[Any], Event],
+        end: Callable[[Any], e.Event],
         once: bool = False,
         active: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -409,7 +385,7 @@ class DataService:
             return TransientFailure("the data service went away")
         return outcome
 
-    async def _carry(self, source: Process, sink: Process, effect: Download | Obtain | Upload, data: bytes) -> bool:
+    async def _carry(self, source: Process, sink: Process, effect: TransferEffect, data: bytes) -> bool:
         """Transfer an object and return whether it arrived. That takes no time here, unlike in :mod:`dcnr.devtools.sim.bandwidth`."""
         return True
 
@@ -423,38 +399,38 @@ class DataService:
             return str(error)
         return None
 
-    def download(self, process: Process, effect: Download) -> None:
+    def download(self, process: Process, effect: e.Download) -> None:
         id, world = effect.id, self._world
         kept = process.snapshots.get((effect.session, effect.sha256)) or process.guarded.get(
             (effect.session, effect.sha256)
         )
         if kept is not None:
-            event = Downloaded(id=id, handle=process.table.put(kept, "local snapshot", len(kept)), local=True)
+            event = e.Downloaded(id=id, handle=process.table.put(kept, "local snapshot", len(kept)), local=True)
             world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, event), process)
             return
 
-        def end(outcome: Any) -> Event:
+        def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
-                return TransferFailed(id=id, reason=outcome)
-            return Downloaded(id=id, handle=process.table.put(outcome, "downloaded", len(outcome)), local=False)
+                return e.TransferFailed(id=id, reason=outcome)
+            return e.Downloaded(id=id, handle=process.table.put(outcome, "downloaded", len(outcome)), local=False)
 
         self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
 
-    def obtain(self, process: Process, effect: Obtain) -> None:
+    def obtain(self, process: Process, effect: e.Obtain) -> None:
         key, world = (effect.session, effect.sha256), self._world
 
-        def end(outcome: Any) -> Event:
+        def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
-                return TransferFailed(id=effect.id, reason=outcome)
+                return e.TransferFailed(id=effect.id, reason=outcome)
             process.snapshots[key] = outcome
-            return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
+            return e.Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes)
 
         if (kept := process.snapshots.get(key) or process.guarded.get(key)) is not None:
             world.after(world.random.randint(100, 5_000), lambda: world.deliver(process, end(kept)), process)
         else:
             self._call(process, effect.peer, self._object(process, effect), end, once=bool(effect.address))
 
-    def _object(self, process: Process, effect: Download | Obtain) -> Callable[[Process], Flow[Any]]:
+    def _object(self, process: Process, effect: e.Download | e.Obtain) -> Callable[[Process], Flow[Any]]:
         """Return the handler that serves a download, from another PNode's home or from the store."""
         session, sha256, token = effect.session, effect.sha256, effect.token
 
@@ -484,7 +460,7 @@ class DataService:
 
         return serve
 
-    def upload(self, process: Process, effect: Upload) -> None:
+    def upload(self, process: Process, effect: e.Upload) -> None:
         id, session, sha256, token = effect.id, effect.session, effect.sha256, effect.token
         wrong = "the hash of its bytes is wrong"
 
@@ -509,7 +485,7 @@ class DataService:
             if refusal is not None or data is None:
                 return refusal or "the snapshot is missing"
             if process.misbehave == MISLABELLED:
-                self._world.deliver(service, ObjectRefused(session=session, peer=writer(token), reason=wrong))
+                self._world.deliver(service, e.ObjectRefused(session=session, peer=writer(token), reason=wrong))
                 return wrong
             if not await self._carry(process, service, effect, data):
                 return _BROKEN
@@ -523,9 +499,9 @@ class DataService:
                 return TransientFailure("the object was damaged")
             return True
 
-        def end(outcome: Any) -> Event:
+        def end(outcome: Any) -> e.Event:
             self._uploads.remove(upload)
-            return TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else Uploaded(id=id)
+            return e.TransferFailed(id=id, reason=outcome) if isinstance(outcome, str) else e.Uploaded(id=id)
 
         def active() -> bool:
             return upload in self._uploads
@@ -538,10 +514,10 @@ class DataService:
         upload = process.name, process.life, id
         if upload in self._uploads:
             self._uploads.remove(upload)
-            event = TransferFailed(id=id, reason="the upload is not needed any more")
+            event = e.TransferFailed(id=id, reason="the upload is not needed any more")
             self._world.after(1, lambda: self._world.deliver(process, event), process)
 
-    def fetch_retained(self, process: Process, effect: FetchRetained) -> None:
+    def fetch_retained(self, process: Process, effect: e.FetchRetained) -> None:
         own = not effect.peer
 
         async def serve(service: Process) -> Any:
@@ -556,14 +532,14 @@ class DataService:
                 return f"{missing[0]} is not stored here"
             return [kept[Sha256(tensor.digest or "")] for tensor in effect.tensors]
 
-        def end(outcome: Any) -> Event:
+        def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
-                return TransferFailed(id=effect.id, reason=outcome)
+                return e.TransferFailed(id=effect.id, reason=outcome)
             tensors = tuple(
                 process.table.tensor(value, "retained", tensor.shape, tensor.dtype, tensor.digest)
                 for tensor, value in zip(effect.tensors, outcome, strict=True)
             )
-            return Fetched(id=effect.id, tensors=tensors)
+            return e.Fetched(id=effect.id, tensors=tensors)
 
         self._call(process, process.peer if own else effect.peer, serve, end, once=True)
 
@@ -576,14 +552,14 @@ class DataService:
             await self._pause(1_000)
             return TransientFailure("the store did not answer") if away else True
 
-        def end(outcome: Any) -> Event:
+        def end(outcome: Any) -> e.Event:
             if isinstance(outcome, str):
-                return TransferFailed(id=id, reason=outcome)
+                return e.TransferFailed(id=id, reason=outcome)
             tensors = []
             for column in ref.columns:
                 value = rows_digest(ref.dataset, ref.split, ref.rows, column)
                 shape, dtype = self._columns[column]
                 tensors.append(process.table.tensor(value, f"rows {column}", (len(ref.rows), *shape), dtype, value))
-            return Fetched(id=id, tensors=tuple(tensors))
+            return e.Fetched(id=id, tensors=tuple(tensors))
 
         self._call(process, peer, serve, end)

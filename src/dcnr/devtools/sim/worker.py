@@ -15,24 +15,7 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.ids import Sha256, VNodeId
 from dcnr.machine import Handle, TensorRef
 from dcnr.model.network import Segment
-from dcnr.pnode.tasks import (
-    Backward,
-    BackwardDone,
-    Compare,
-    CompareDone,
-    Forward,
-    ForwardDone,
-    Load,
-    Loaded,
-    Snapshot,
-    SnapshotDone,
-    States,
-    Summarize,
-    Summarized,
-    Task,
-    Update,
-    UpdateDone,
-)
+from dcnr.pnode import tasks
 from dcnr.protocol.messages import Deviation
 from dcnr.session.recipe import Recipe, grad_scale
 from dcnr.trust.bounds import TensorMeasure
@@ -81,53 +64,53 @@ class Executor:
     def _oracle_by(self, recipe: Recipe) -> Oracle:
         return self._oracles[recipe.seed]
 
-    def oracle_of(self, task: Task) -> Oracle | None:
+    def oracle_of(self, task: tasks.Task) -> Oracle | None:
         """Return the oracle of a task's session; ``None`` if the task names no session."""
-        if isinstance(task, Backward):
+        if isinstance(task, tasks.Backward):
             saved = self._table.get(task.saved)
             assert isinstance(saved, Saved)
             return saved.oracle
-        return self._oracle_by(task.recipe) if isinstance(task, Load | Forward | Update) else None
+        return self._oracle_by(task.recipe) if isinstance(task, tasks.Load | tasks.Forward | tasks.Update) else None
 
-    def handles(self, task: Task) -> list[Handle]:
+    def handles(self, task: tasks.Task) -> list[Handle]:
         """All handles of a task, which must be valid from its start to its end."""
         match task:
-            case Load(source=source):
+            case tasks.Load(source=source):
                 return [] if source is None else [source]
-            case Forward(states=states, inputs=inputs):
+            case tasks.Forward(states=states, inputs=inputs):
                 return [*(h for _, h in states), *(t.handle for t in inputs)]
-            case Backward(states=states, grads=grads, saved=saved):
+            case tasks.Backward(states=states, grads=grads, saved=saved):
                 return [*(h for _, h in states), *(t.handle for t in grads), saved]
-            case Summarize(states=states) | Update(states=states) | Snapshot(states=states):
+            case tasks.Summarize(states=states) | tasks.Update(states=states) | tasks.Snapshot(states=states):
                 return [h for _, h in states]
-            case Compare(ours=ours, theirs=theirs):
+            case tasks.Compare(ours=ours, theirs=theirs):
                 return [t.handle for t in (*ours, *theirs)]
 
-    def execute(self, task: Task) -> Any:
+    def execute(self, task: tasks.Task) -> Any:
         """Run a task. Raises :class:`KernelError` if a kernel would fail, and :class:`Violation` for a violated invariant."""
         match task:
-            case Load():
+            case tasks.Load():
                 return self._load(task)
-            case Forward():
+            case tasks.Forward():
                 return self._forward(task)
-            case Backward():
+            case tasks.Backward():
                 return self._backward(task)
-            case Summarize():
+            case tasks.Summarize():
                 return self._summarize(task)
-            case Update():
+            case tasks.Update():
                 return self._update(task)
-            case Snapshot():
+            case tasks.Snapshot():
                 return self._snapshot(task)
-            case Compare(ours=ours, theirs=theirs):
+            case tasks.Compare(ours=ours, theirs=theirs):
                 values = ([self._table.get(t.handle) for t in tensors] for tensors in (ours, theirs))
-                return CompareDone(deviations=tuple(_deviation(*pair) for pair in zip(*values, strict=True)))
+                return tasks.CompareDone(deviations=tuple(_deviation(*pair) for pair in zip(*values, strict=True)))
 
-    def failed(self, task: Task) -> None:
+    def failed(self, task: tasks.Task) -> None:
         """Release the handles that a task consumes, also if the task failed."""
-        if isinstance(task, Backward):
+        if isinstance(task, tasks.Backward):
             self._table.release(task.saved)
 
-    def _load(self, task: Load) -> Loaded:
+    def _load(self, task: tasks.Load) -> tasks.Loaded:
         oracle = self._oracle_by(task.recipe)
         info = oracle.network.vnodes[task.vnode]
         if not info.parameters:
@@ -145,9 +128,9 @@ class Executor:
         if task.recipe.delay:
             state.earlier = state.earlier or state.weights
         sha256 = state_sha256(state) if task.hashes else Sha256("")
-        return Loaded(state=self._table.put(state, f"state {task.vnode}", info.parameter_bytes), sha256=sha256)
+        return tasks.Loaded(state=self._table.put(state, f"state {task.vnode}", info.parameter_bytes), sha256=sha256)
 
-    def _states(self, states: States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
+    def _states(self, states: tasks.States, oracle: Oracle | None = None) -> dict[VNodeId, State]:
         """Resolve state handles, and check that all belong to ``oracle``'s session; with ``None``, to any single session."""
         by_vnode: dict[VNodeId, State] = {}
         for vnode, handle in states:
@@ -184,7 +167,7 @@ class Executor:
         if len(versions) > 1:
             raise Violation("VersionRule", f"serving reads versions {sorted(versions)} together")
 
-    def _forward(self, task: Forward) -> ForwardDone:
+    def _forward(self, task: tasks.Forward) -> tasks.ForwardDone:
         segment, oracle = task.segment, self._oracle_by(task.recipe)
         network, kernels = oracle.network, oracle.kernels
         definition = network.definition
@@ -243,7 +226,7 @@ class Executor:
             )
             size = sum(network.vnodes[v].activation_bytes_per_row for v in segment.vnodes) * oracle.recipe.rows
             saved = self._table.put(kept, f"saved {segment.vnodes} {task.step}/{task.microbatch}", size)
-        return ForwardDone(
+        return tasks.ForwardDone(
             outputs=outputs,
             results=(),
             saved=saved,
@@ -260,7 +243,7 @@ class Executor:
             value, f"{note} edge {edge}", (oracle.recipe.rows, *spec.shape), spec.dtype, digest=value
         )
 
-    def _backward(self, task: Backward) -> BackwardDone:
+    def _backward(self, task: tasks.Backward) -> tasks.BackwardDone:
         segment, saved = task.segment, self._table.get(task.saved)
         assert isinstance(saved, Saved)
         oracle = saved.oracle
@@ -286,7 +269,7 @@ class Executor:
                 self._add(states[holder], vnode, task.step, task.microbatch, value)
         self._table.release(task.saved)
         grads = tuple(self._edge_tensor(oracle, e, gradients[e], "gradient") for e in segment.grads_out)
-        return BackwardDone(grads=grads, seconds=0.0, measures=_measures(task.measured))
+        return tasks.BackwardDone(grads=grads, seconds=0.0, measures=_measures(task.measured))
 
     @staticmethod
     def _add(state: State, use: VNodeId, step: int, microbatch: int, value: Digest) -> None:
@@ -318,15 +301,15 @@ class Executor:
             raise Violation("UpdateOnce", f"{state.vnode} has no gradient and is never updated")
         return kernels.gradient(state.vnode, sums)
 
-    def _summarize(self, task: Summarize) -> Summarized:
+    def _summarize(self, task: tasks.Summarize) -> tasks.Summarized:
         summaries = []
         for vnode, state in self._states(task.states).items():
             assert state.oracle is not None
             square = state.oracle.kernels.grad_square(self._gradient(state, task.step))
             summaries.append((vnode, square, math.isfinite(square)))
-        return Summarized(summaries=tuple(summaries))
+        return tasks.Summarized(summaries=tuple(summaries))
 
-    def _update(self, task: Update) -> UpdateDone:
+    def _update(self, task: tasks.Update) -> tasks.UpdateDone:
         not_finite, oracle = [], self._oracle_by(task.recipe)
         open_reads = {h for v in self._table.values() if isinstance(v, Saved) for h in v.reads}
         for vnode, handle in task.states:
@@ -349,16 +332,16 @@ class Executor:
         hashes = tuple(
             (vnode, state_sha256(state)) for vnode, state in self._states(task.states).items() if task.hashes
         )
-        return UpdateDone(not_finite=tuple(not_finite), seconds=0.0, hashes=hashes)
+        return tasks.UpdateDone(not_finite=tuple(not_finite), seconds=0.0, hashes=hashes)
 
-    def _snapshot(self, task: Snapshot) -> SnapshotDone:
+    def _snapshot(self, task: tasks.Snapshot) -> tasks.SnapshotDone:
         copies = []
         for vnode, state in self._states(task.states).items():
             assert state.oracle is not None
             copy = replace(state, sums={})
             size = state.oracle.network.vnodes[vnode].parameter_bytes
             copies.append((vnode, self._table.put(copy, f"copy {vnode} {state.version}", size)))
-        return SnapshotDone(copies=tuple(copies))
+        return tasks.SnapshotDone(copies=tuple(copies))
 
 
 def state_sha256(state: State) -> Sha256:
