@@ -45,9 +45,9 @@ class TorchExecutor:
         self._deferred: WeakKeyDictionary[Gradients, None] = WeakKeyDictionary()
         """Gradient accumulators with deferred matrix multiplications, oldest first. An entry vanishes when its VNode is dropped."""
         self._loaded = False
-        """Whether states were loaded since the last forward pass."""
+        """Whether VNode states were loaded since the last forward pass, so that the next one first returns freed memory to the system."""
         self._idle_s = 0.0
-        """Compute time that no result has reported yet: work between tasks, and tasks whose results have no duration."""
+        """Seconds spent on deferred weight gradients and gradient norms, which are added to the next backward or optimizer step's time."""
 
     def execute(self, task: Any) -> Any:
         """Runs a task, and returns the result dataclass of its type."""
@@ -142,7 +142,7 @@ class TorchExecutor:
         return False
 
     def _spent(self, begun: float) -> float:
-        """Returns the seconds since ``begun``, plus the compute time that has not been reported yet."""
+        """Returns a task's duration: the seconds since ``begun``, plus those of deferred gradients and norms that no task has counted."""
         idle_s, self._idle_s = self._idle_s, 0.0
         return time.perf_counter() - begun + idle_s
 

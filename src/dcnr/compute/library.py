@@ -87,7 +87,7 @@ def valid_targets(type_name: str, settings: Settings, target: Tensor) -> int:
 
 
 _RANKED_AT_ONCE: Final = 1 << 18
-"""Number of scores that are compared at a time, so that the comparisons need 1 MiB whatever the size of the batch."""
+"""Number of logits that are compared at a time for top-k accuracy, so that this needs 1 MiB whatever the size of the batch."""
 
 
 def _ranks(scores: Tensor, target: Tensor, ignored: int) -> Tensor:

@@ -20,7 +20,7 @@ from dcnr.runtime.ports import Executor, TensorTable
 
 SCALE = 1.05
 NOISE = 0.1
-"""Standard deviation of the noise, relative to each element."""
+"""Standard deviation, relative to each element, of the noise that a cheating test PNode adds to its results."""
 CORRUPTION = 0.01
 """Offset that is added to every weight of a corrupted snapshot."""
 
@@ -36,7 +36,7 @@ class MisbehavingExecutor:
         self._table = table
         self._misbehaviour = misbehaviour
         self._last: dict[tuple[bool, int], Sequence[Tensor]] = {}
-        """The right results of the last microbatch, by (whether forward, segment)."""
+        """The true outputs of the previous microbatch, by (whether forward, segment), which a cheating PNode sends in place of new ones."""
 
     def execute(self, task: Any) -> Any:
         """Runs a task, and returns its result, falsified if the misbehavior says so."""

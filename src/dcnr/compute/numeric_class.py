@@ -90,7 +90,7 @@ def _kernels_digest() -> str:
 
 
 def _results() -> Iterator[tuple[str, Tensor]]:
-    """Outputs and gradients of the operations in training, for fixed inputs."""
+    """Yields the named outputs and gradients of training's operations on fixed inputs, whose hash is part of the numeric class."""
     for dtype in (torch.float32, torch.float64):
         yield from _block(dtype)
         yield f"adamw {_name(dtype)}", _adamw_step(dtype)
@@ -132,7 +132,7 @@ def _fixed(name: str, shape: tuple[int, ...], dtype: torch.dtype, std: float = 1
 
 
 def _block(dtype: torch.dtype) -> Iterator[tuple[str, Tensor]]:
-    """One layer of each kind, forward and backward."""
+    """Yields the named outputs and gradients of a small transformer block on fixed inputs, to fingerprint this machine's kernels."""
 
     def fixed(name: str, *shape: int, std: float = 0.05) -> Tensor:
         return _fixed(name, shape, dtype, std).requires_grad_()

@@ -21,13 +21,13 @@ from dcnr.ids import VNodeId
 from dcnr.session.recipe import Recipe
 
 _RANGE: Final = 20.0
-"""Range that the recipe's gradient bits cover, as a multiple of the root mean square. Larger values only take more bits."""
+"""Range of values that quantized gradients cover with the recipe's bits, in multiples of their RMS. Larger ones take more bits."""
 _MIN_ROW_SHARE: Final = 2.0**-16
 """Lower bound on the mean square from which a row's scale is chosen, as a fraction of the tensor's mean square."""
 _MAX_GROWTH: Final = 4.0
-"""Factor by which a scale may grow from one step to the next, so that one large gradient does not make the next ones coarse."""
+"""Factor by which a quantization scale may grow per step, so that one large gradient does not make the next ones coarse."""
 _EXPONENTS: Final = -100, 90
-"""Range of the exponents of scales. Within it, neither a scale nor its inverse nor a sum leaves the range of float32."""
+"""Range of the binary exponents of quantization scales. Within it, no scale, inverse or sum leaves the range of float32."""
 _CHUNK: Final = 1 << 16
 """Number of elements that are quantized together, to stay in the cache. The random words depend on it, so it must never change."""
 
@@ -74,7 +74,7 @@ class Quantizer:
     def publish(
         self, step: int, name: str, before: Tensor, after: Tensor, *, keep: bool = False
     ) -> QuantizedDelta | None:
-        """Quantizes the update from ``before`` to ``after``, in place. A non-finite one stays as it is. ``keep``: return it, if finite."""
+        """Rounds new weights ``after``, in place, to ``before`` plus a quantized delta, unless not finite. ``keep``: return the delta."""
         old, change = _rows(before), _rows(after).sub_(_rows(before))
         squares = torch.linalg.vector_norm(change, dim=1, dtype=torch.float64).square_().numpy() / change.shape[1]
         finite, kept = np.isfinite(squares).all(), torch.zeros(change.shape if keep else (0, 0), dtype=torch.int32)

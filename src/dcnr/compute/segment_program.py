@@ -50,7 +50,7 @@ class _Leaf:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _NodeCall:
-    """One VNode of the program, its edges resolved."""
+    """A VNode's kernel call in a compiled segment, with the sources of its inputs, its parameters and the consumers of its outputs."""
 
     info: VNodeInfo
     kernel: Kernel

@@ -120,7 +120,7 @@ class UpdateResult:
     """Result of a VNode's optimizer step. ``metrics`` are (name, value); the update ratio is NaN if the weights were all zero."""
 
     finite: bool
-    """Whether all new weights are finite."""
+    """Whether all of the VNode's weights are finite after the optimizer step."""
     metrics: tuple[tuple[str, float], ...]
 
 
@@ -128,7 +128,7 @@ class VNodeState:
     """Weights of one VNode and, in training, its optimizer. Not thread-safe: one worker owns it."""
 
     def __init__(self, network: Network, recipe: Recipe, vnode: VNodeId, tensors: Mapping[str, Tensor]) -> None:
-        """Builds the state from ``tensors``, keyed as in :func:`layout`, without copying them. Without ``optim`` keys it is read-only."""
+        """Builds the state from ``tensors``, keyed as in :func:`layout`, without a copy. If any is missing, it has no optimizer."""
         info = network.vnodes[vnode]
         self.vnode = vnode
         self.parameters = {spec.name: tensors[f"param.{spec.name}"] for spec in info.parameters}
@@ -260,7 +260,7 @@ class VNodeState:
         return self._gradients[step]
 
     def _total(self, step: int) -> dict[str, Tensor]:
-        """Gradients summed over the uses in the order of ``nodes``, once per step."""
+        """Returns each parameter's gradient of ``step``, summed once over all VNodes that use it (tied weights), in the model's order."""
         if step not in self._totals:
             gradients = self._gradients.pop(step, Gradients())
             total = gradients.total(self._uses)

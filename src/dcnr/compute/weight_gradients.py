@@ -40,7 +40,7 @@ class DeferringFunctional:
     def __init__(self) -> None:
         self._terms: dict[int, list[Term]] = {}
         self._parameters: set[int] = set()
-        """Addresses of the memory of all parameters."""
+        """Storage addresses of the parameters that this forward pass reads. One that is a deferred gradient's input must be copied."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(functional, name)
@@ -209,7 +209,7 @@ class Gradients:
 
     def __init__(self) -> None:
         self.sums: dict[VNodeId, dict[str, Tensor]] = {}
-        """Sums of the gradients from autograd."""
+        """Running sums of the weight gradients that autograd computes (not the deferred ones), by using VNode and parameter name."""
         self._products: dict[VNodeId, dict[str, Tensor]] = {}
         self._waiting: dict[VNodeId, deque[DeferredMatmul]] = {}
         """Deferred matrix multiplications by using VNode, in the order of microbatches. No queue is empty."""
@@ -251,7 +251,7 @@ class Gradients:
             self.multiply_one()
 
     def total(self, uses: Iterable[VNodeId]) -> dict[str, Tensor]:
-        """For each parameter, the sum over ``uses`` in their order, each starting with the sum from autograd. Consumes the sums."""
+        """Returns each parameter's total gradient: over the VNodes ``uses`` in order, autograd's sum, then the deferred. Consumes them."""
         self.multiply()
         total: dict[str, Tensor] = {}
         for use in uses:

@@ -86,9 +86,9 @@ class _Formatter:
         self._start = len(self._echoed)
         """Character offset at which the completion begins, after the echoed prompt."""
         self._waiting = list(prompt[:1]) if echo else []
-        """The prompt's first token, which has no logprob, until it is written."""
+        """With ``echo``, the prompt's first token until it is in the response's ``logprobs``: the engine sends no logprob for it."""
         self._offset = 0
-        """Character offset of the prompt's next token."""
+        """Character offset (``text_offset``) of the next token of the echoed prompt whose logprob is to be written."""
 
     def choice(self, number: int, part: TextChunk) -> dict[str, Any]:
         """Formats the next chunk, or the whole completion."""

@@ -20,7 +20,7 @@ from dcnr.errors import NoCapacity
 from dcnr.gateway.ports import LiveState, NetworkState
 
 PUBLIC = "public"
-"""The name of routes that need no key."""
+"""The Starlette route name that marks a route as public: requests to it need no API key."""
 STATIC = Path(__file__).with_name("static")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _HEADERS = {

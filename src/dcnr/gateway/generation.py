@@ -72,7 +72,7 @@ class GenerationRequest:
     include_usage: bool
     """Whether a stream ends with a ``usage`` event. A response that is not streamed always has ``usage``."""
     continuous_usage: bool
-    """Whether every event of a stream has ``usage``."""
+    """Whether every streamed chunk carries the token counts so far (``usage``). It has no effect without ``include_usage``."""
 
 
 def read_generation(

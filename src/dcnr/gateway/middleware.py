@@ -107,7 +107,7 @@ class RequestGuard:
         """``public``: paths that need no key. ``request.state.keyed`` tells them whether everything may be shown."""
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
         self._open: Counter[bool] = Counter()
-        """Number of open requests with and without a key. Each kind has its own limit, so visitors cannot crowd out members."""
+        """Number of open HTTP requests, by whether they are authorized. Each kind has its own limit, so visitors cannot crowd out members."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:

@@ -108,7 +108,7 @@ class NetworkState(LiveState, Protocol):
     """The data of a network's dashboard. All methods may raise :class:`~dcnr.errors.UnknownName` and :class:`~dcnr.errors.Unavailable`."""
 
     async def model(self, session: str) -> Mapping[str, Any]:
-        """The VNodes of a session."""
+        """Returns a session's model with its VNodes, as JSON for the dashboard."""
         ...
 
     async def datasets(self) -> Sequence[Mapping[str, Any]]: ...

@@ -26,7 +26,7 @@ class CompletionParams:
     """Number of top logprobs beside each token's own; -1 = no logprobs."""
     prompt_logprobs: bool = False
     begins: bool = False
-    """Whether the completion begins a text. This and the next three are options of :class:`~dcnr.inference.detokenizer.Detokenizer`."""
+    """Whether the completion begins a text instead of continuing one, so that a SentencePiece tokenizer drops its leading space."""
     min_tokens: int = 0
     include_stop: bool = False
     skip_special: bool = True
@@ -51,7 +51,7 @@ class TextChunk:
 
     text: str = ""
     scored: tuple[ScoredToken, ...] = ()
-    """The chunk's tokens, if logprobs were requested."""
+    """The tokens of the chunk's text, with their logprobs and offsets; empty unless logprobs were requested."""
     prompt_logprobs: tuple[TokenLogprobs, ...] = ()
     finish: str = ""
     """The finish reason, ``stop`` or ``length``; '' = more follows."""

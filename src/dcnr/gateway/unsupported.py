@@ -32,7 +32,7 @@ _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
     **dict.fromkeys(("return_prompt_text", "return_weight_versions", "logprob_token_ids"), _OFF),
     "prompt_logprobs": (),
 }
-"""The values with which each field has no effect. ``null`` never has one."""
+"""For each unsupported request field, the values that are accepted because they change nothing. ``null`` is always accepted."""
 
 
 def refuse_unsupported(fields: Fields) -> None:

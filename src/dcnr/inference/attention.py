@@ -20,7 +20,7 @@ _MASKED: Final = float("-inf")
 
 
 class Span(NamedTuple):
-    """Consecutive tokens of one slot within one block: ``size`` rows of the step from ``row`` on, at positions from ``position`` on."""
+    """Consecutive tokens of one sequence within one KV cache block: ``size`` rows of the batch from ``row`` on, from ``position`` on."""
 
     slot: int
     row: int
@@ -29,7 +29,7 @@ class Span(NamedTuple):
 
 
 def _split(span: Span, most: int) -> list[Span]:
-    """Splits a span into spans of at most ``most`` rows."""
+    """Splits consecutive tokens of a sequence into pieces of at most ``most``, each of which is one attention matmul."""
     slot, row, position, size = span
     return [Span(slot, row + i, position + i, min(most, size - i)) for i in range(0, size, most)]
 
@@ -49,7 +49,7 @@ class AttentionWorkspace:
     """Buffers, masks and views of the KV cache for one step. Layers with the same heads and window use them one after another."""
 
     def __init__(self, kind: int, heads: int, kv_heads: int, size: int, window: int | None, row_by_row: bool) -> None:
-        """``kind``: index into the kinds of the KV cache. ``row_by_row``: compute each token by itself."""
+        """``kind``: index of the KV cache's group of layers with these sizes. ``row_by_row``: compute each token by itself."""
         self.kind, self.heads, self.kv_heads, self.size, self.window = kind, heads, kv_heads, size, window
         self._group = heads // kv_heads
         # The threads would divide a single head by its number of rows.
@@ -81,7 +81,7 @@ class AttentionWorkspace:
         self.kv_targets = list(zip(*into, strict=True))
         """Per layer, the views of the KV cache into which the new keys and values are written."""
         self.keys, self.values = list(zip(*keys_read, strict=True)), list(zip(*values_read, strict=True))
-        """The cached keys and values that each span attends to, per layer."""
+        """Per layer, the views of the cached keys and values that each sequence's chunk of new tokens (:class:`Span`) attends to."""
 
     def _arrange(self, rows: int, spans: Sequence[tuple[int, int]]) -> None:
         heads, kv_heads, group, size = self.heads, self.kv_heads, self._group, self.size
@@ -143,7 +143,7 @@ def _template(columns: int, window: int | None) -> Tensor:
 
 
 class Attention:
-    """One attention layer. ``layer``: its index among the layers of its kind in the KV cache."""
+    """One attention layer on the KV cache. ``layer``: its index among the layers with the same number and size of KV heads."""
 
     def __init__(
         self,

@@ -94,7 +94,7 @@ class Decoder:
         last_attention: int,
         results: Sequence[Value],
     ) -> None:
-        """Give every value a register, which another value gets after its last use. Register 0 holds the tokens."""
+        """Assigns each activation an index in the step's list of tensors (a register), reused after its last use. 0 holds the tokens."""
         last: dict[Value, int] = dict.fromkeys(results, len(calls))
         for index in reversed(range(len(calls))):
             for source in calls[index][1]:
@@ -136,7 +136,7 @@ class Decoder:
         return self._kv_cache.position_bytes
 
     def length(self, slot: int) -> int:
-        """Number of cached positions in a slot."""
+        """Returns the number of tokens whose keys and values a slot of the KV cache holds."""
         return self._kv_cache.lengths[slot]
 
     def copy(self, source: int, target: int, length: int) -> None:
@@ -188,7 +188,7 @@ class Decoder:
         return tuple(registers[index][:count] for index in self._results)
 
     def _spans(self, rows: Sequence[Row]) -> list[Span]:
-        """Splits the rows wherever the slot or the block changes, and grows the KV cache for them."""
+        """Splits the batch's tokens wherever the sequence or the KV cache block changes, and grows the KV cache for them."""
         spans: list[Span] = []
         lengths = self._kv_cache.lengths
         first = 0

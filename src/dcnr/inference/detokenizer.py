@@ -83,17 +83,17 @@ class Detokenizer:
         self._stream, self._stops = tokenizer.stream(begins), StopStrings(stop, include_stop)
         self._tokens_left = min_tokens
         self.decoded = 0
-        """Number of characters decoded so far, including those that are held back."""
+        """Number of the completion's characters decoded so far, including those held back because they may begin a stop string."""
         self.stopped = False
         """Whether a stop string has ended the text."""
 
     def push(self, token: int) -> str:
-        """Add a token. Returns the text that has become certain."""
+        """Decodes the completion's next token. Returns the new text that cannot be part of a stop string any more."""
         self._tokens_left -= 1
         return "" if token in self._skipped else self._certain(self._stream.push(token))
 
     def finish(self) -> str:
-        """The rest of the text after the last token."""
+        """Ends the completion, and returns the text that was held back as a possible stop string or an incomplete character."""
         return "" if self.stopped else self._certain(self._stream.finish()) + self._stops.held
 
     def _certain(self, text: str) -> str:

@@ -105,7 +105,7 @@ class Engine:
         )
 
     def postprocess(self, sampled: list[Sampled]) -> Outputs:
-        """Ends the step in flight. ``sampled`` has one entry for each query of its batch."""
+        """Ends the engine's step: appends the ``sampled`` tokens, one per query of its batch, and returns the requests' new chunks."""
         scheduled, self._in_flight = self._in_flight, None
         assert scheduled is not None
         new_tokens: dict[Sequence, int] = {}

@@ -28,7 +28,7 @@ QUERY_ROWS_MOST: Final = 66
 FP16_MAX: Final = 65504.0
 """The largest number in fp16."""
 _VECTOR: Final = 32
-"""Elements that vector code takes at a time: two registers of AVX-512."""
+"""Number of float32 elements that torch's SIMD loops take at a time: two AVX-512 registers. A remainder rounds differently."""
 SINGLE_THREAD_ELEMENTS: Final = 16384
 """Largest number of elements for which torch computes an elementwise function in one thread."""
 

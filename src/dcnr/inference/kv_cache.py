@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 BLOCK: Final = 64
-"""Number of positions by which a slot grows. Attention reads whole blocks, so its result for a position depends on that position alone."""
+"""Positions per KV cache block, by which a sequence's cache grows. Attention reads whole blocks, so chunking changes no bit."""
 _SHIFT: Final = 16
 """Padding after each row of keys, in elements. With a stride that is a power of two, all rows would share few CPU cache lines."""
 
@@ -20,11 +20,11 @@ class KVCache:
     def __init__(self, kinds: Sequence[tuple[int, int, int]], slots: int) -> None:
         self._kinds = tuple(kinds)
         self.lengths = [0] * slots
-        """Number of cached positions in each slot."""
+        """Number of tokens whose keys and values each slot (sequence) of the KV cache holds."""
         self.keys: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Keys per slot and kind, [layers, heads, size, positions]: transposed, because matrix multiplications read them faster so."""
+        """Cached keys by slot and group of layers, [layers, heads, size, positions]: transposed, because matmuls read them faster so."""
         self.values: list[list[Tensor]] = [[] for _ in range(slots)]
-        """Values per slot and kind, [layers, heads, positions, size]."""
+        """Cached attention values by slot (sequence) and group of layers with equal sizes, [layers, heads, positions, size]."""
 
     @property
     def position_bytes(self) -> int:

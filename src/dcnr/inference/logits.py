@@ -17,7 +17,7 @@ class TokenQuery:
 
     position: int
     known: int
-    """The token's id if it is part of the prompt; -1 = it is to be sampled."""
+    """Id of the prompt's token at this position, of which only the logprob is needed; -1 = a token is to be sampled."""
     logprobs: int
     """Number of top logprobs to return beside the token's own; -1 = no logprobs."""
     sampling: Sampling

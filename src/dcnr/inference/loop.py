@@ -26,7 +26,7 @@ from dcnr.runtime import frames
 from dcnr.trust.responses import ResponseReceipt
 
 _MIN_PREFILL_TOKENS = 8
-"""Least token budget of a step, however slow the machine is or may be."""
+"""Lower bound on the prefill token budget that is derived from the measured speed, however slow the machine is or may be."""
 _LOAD_REPORT_S = 0.25
 """Least interval at which the numbers of running and waiting requests are reported to the PNode."""
 _SMOOTHING = 0.1
@@ -84,11 +84,11 @@ class EngineLoop:
         """Tokens per second: of one decoding sequence, and of prefill, which is faster."""
         self._load, self._load_reported_at = (0, 0), 0.0
         self._sent_at: dict[int, float] = {}
-        """Per open request, the monotonic time of its arrival or its newest output."""
+        """Per open request, the monotonic time of its arrival or its newest output, after which silence calls for a keepalive."""
         self._progress_at = time.monotonic()
-        """Monotonic time at which the loop last finished a step or a wait."""
+        """Monotonic time at which the engine loop last finished a step or a wait. If that is too long ago, keepalives stop."""
         self._audits: set[int] = set()
-        """Ids of the requests that resample the response of another PNode."""
+        """Ids of the open requests that are audits: they sample the tokens of another PNode's response again, for comparison."""
 
     def run(self) -> None:
         sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}

@@ -47,7 +47,7 @@ class ModelRunner:
     stages: int = 1
     stage: int = 0
     passed_on: frozenset[Value] = frozenset()
-    """The activations that later stages need."""
+    """The activations, as (VNode, output slot), that later pipeline stages read, and that this one therefore sends on if it has them."""
     row_bytes: int = 0
     """Bytes per token of the activations that this stage computes for later ones."""
 

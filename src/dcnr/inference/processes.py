@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 PROGRAM = "dcnr.roles.serving"
 _FETCHED = 0.5
-"""Loading progress at the end of the download. Preparing the weights can take as long, and clients only wait while there is progress."""
+"""A replica's loading progress after the download. Preparing the weights can take as long, and clients wait only during progress."""
 _End = DCNRError | None
 """The error that ends a response; ``None`` = it is complete."""
 
@@ -45,7 +45,7 @@ class _ServingProcess:
     status: Served
     watchdog: Watchdog
     pending: tuple[str, ...] = ()
-    """The task that the watchdog waits for: the end of loading, or the echo of a keepalive."""
+    """What the serving process owes its watchdog: ``("load",)`` until it is ready, ``("step",)`` until it echoes a keepalive, or ()."""
     tokens: tuple[str, ...] = ()
     read: str = ""
     """Newest access token for downloading the weights; '' = use those in ``model``."""
@@ -56,7 +56,7 @@ class _ServingProcess:
     responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
     stopping: bool = False
     must_end: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when the process is to be killed."""
+    """Set when the serving process is to be killed: after a stop, once its responses are finished or its grace period is over."""
 
     def update(self, **changes: Any) -> None:
         self.status = replace(self.status, **changes)

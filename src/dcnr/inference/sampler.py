@@ -15,7 +15,7 @@ from dcnr.errors import ComputeError
 from dcnr.protocol.inference import TokenLogprobs
 
 _FIRST_TOP: Final = 64
-"""Number of most probable tokens that are examined first. Usually they are enough, and sorting all takes much longer."""
+"""Number of most probable tokens that top-k, top-p and min-p examine first. Usually they are enough; sorting all is much slower."""
 _GREEDY_TEMPERATURE: Final = 1e-5
 """Temperatures up to this mean greedy decoding: quotients could overflow, and the most probable token would be sampled anyway."""
 LOGPROB_LEAST: Final = -9999.0

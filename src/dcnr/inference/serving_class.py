@@ -53,7 +53,7 @@ def find_kernels(precision: str) -> Kernels:
 
 
 def _fixed(*shape: int) -> Tensor:
-    """Numbers from -0.5 to 0.5 that are exactly the same everywhere, and of which every sum is rounded."""
+    """Returns a test input for kernels: numbers from -0.5 to 0.5 that are the same on all machines, and whose sums need rounding."""
     count = torch.Size(shape).numel()
     numbers = torch.arange(count, dtype=torch.int64) * 2654435761 % 16777213
     return (numbers.float() / 2**24 - 0.5).view(shape)

@@ -17,7 +17,7 @@ END_OF_TEXT = (
 )
 """Names of the token that ends a document in published tokenizers, the most specific first."""
 _BYTE_FF = {"ByteLevel": "\xff", "ByteFallback": "<0xFF>"}
-"""The token for a byte that UTF-8 never contains, by the type of the decoder."""
+"""Spelling of the token for the byte 0xFF, by the tokenizer's decoder type. UTF-8 never has it, so it can separate documents."""
 
 
 def steps(step: Mapping[str, Any] | None) -> list[Any]:

@@ -14,7 +14,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import as_nodes
 
 _Rows = tuple[int, int] | None
-"""The range of a tensor's rows that belongs to one node; ``None`` = all rows."""
+"""The rows of a stored, fused weight that belong to one node of the model file, such as an attention head; ``None`` = all rows."""
 
 
 class StoredWeights(Mapping[str, Tensor]):

@@ -50,7 +50,7 @@ class Activity:
         )
 
     def occasional(self) -> list[str]:
-        """A sentence for each kind of short work that :meth:`lasting` leaves out of ``hosted``."""
+        """Returns a sentence for the volunteer about each audit, evaluation or request that this PNode hosts, which :meth:`lasting` omits."""
         return [
             f"from time to time, this machine also computes {name!r} "
             + ("to check other PNodes" if session.startswith(AUDIT) else "for evaluations and requests")

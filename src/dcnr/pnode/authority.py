@@ -20,7 +20,7 @@ class Authority:
         self._community = community
         self._orchestrators = orchestrators
         self._known: dict[SessionId, tuple[Epoch, str]] = {}
-        """The newest proven epoch of each session, and the key of its author."""
+        """Per session, the newest epoch whose signed ``Acquire`` log entry this PNode has verified, and the key that signed it."""
 
     def refuses(self, peer: PeerId, message: m.Message) -> str:
         """Returns why a message is unauthorized and must be ignored; '' = it is authorized."""
@@ -47,11 +47,11 @@ class Authority:
         return "" if self._community is None else self._community.refuses(network, dataset)
 
     def key(self, session: SessionId) -> str:
-        """The key that has proven the newest epoch of a session; '' without a community."""
+        """Returns the key of the orchestrator that signed the newest verified epoch of a session; '' without a community."""
         return self._known.get(session, (Epoch(0), ""))[1]
 
     def void(self, keys: Collection[str]) -> list[SessionId]:
-        """Forgets the epochs that were signed with other keys than these orchestrators'. Returns the affected sessions."""
+        """Forgets the epochs signed by orchestrators that have left the charter (``keys`` remain). Returns the affected sessions."""
         void = [session for session, (_, key) in self._known.items() if key not in keys]
         for session in void:
             del self._known[session]

@@ -37,7 +37,7 @@ class ComputeQueue:
         self._running: dict[int, RunningJob] = {}
         self._turn = 0
         self._usual_s: dict[SessionId, dict[int, float]] = {}
-        """Duration of the slowest finished task of each rank of a session, to recognise tasks that hang."""
+        """Seconds of the slowest finished task, by session and job priority (control, backward, forward), to recognize tasks that hang."""
 
     def dispatch(self, now: Instant, hosts: Iterable[Host]) -> None:
         """Fills the compute thread's queue. Sessions take turns, and audits come last."""
@@ -74,7 +74,7 @@ class ComputeQueue:
             running.excused_s = min(now - running.since, self._limits.worker_first_result_s)
 
     def skip(self, gap_s: float) -> None:
-        """Discounts a period in which this whole process was suspended."""
+        """Takes ``gap_s`` seconds in which this process was suspended off the age of the running tasks, so that none seems to hang."""
         for running in self._running.values():
             running.since = Instant(running.since + gap_s)
 

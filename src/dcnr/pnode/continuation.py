@@ -12,7 +12,7 @@ from dcnr.session.lineage import stores_in
 from dcnr.session.log import signed_from_json, signed_to_json
 
 CONTINUATION = "continuation.json"
-"""File in the home that holds the signed statement about the store's continuation."""
+"""File in the PNode's home with the signed statement that a mirror has replaced a lost store."""
 
 
 class Continuation:
@@ -26,7 +26,7 @@ class Continuation:
             self.statement = (signed_from_json(json.loads(stored or b"")),)
 
     def heard(self, statements: tuple[m.Signed, ...]) -> bool:
-        """Stores an orchestrator's statement, unless its store is known to have been replaced itself. Returns whether it is new."""
+        """Persists the news that a mirror has replaced a store, unless that mirror was replaced itself. Returns whether it is new."""
         stores = stores_in(statements[0].body, self._community) if statements else ()
         if not stores or not statements[0].body.isascii():
             return False

@@ -43,7 +43,7 @@ class Fence:
         return self._entries.get(session)
 
     def raise_to(self, session: SessionId, epoch: Epoch, owner: PeerId, instance: int, key: str) -> Asked[str | None]:
-        """Raises and persists the fence, one write at a time. The result is ``None``, or the reason of a failure."""
+        """Records a session's new epoch and writes the fence file, one write at a time. The result is ``None``, or why it failed."""
         self._entries[session] = FenceEntry(epoch=epoch, owner=owner, instance=instance, key=key)
         return Asked(self._written)
 
@@ -60,7 +60,7 @@ class Fence:
         self._out.append(Persist(key=FENCE, data=data))
 
     def void(self, keys: Collection[str]) -> list[SessionId]:
-        """Forgets the fences that were raised with other keys than these orchestrators'. Returns the affected sessions."""
+        """Forgets the epochs signed by orchestrators that have left the charter (``keys`` remain). Returns the affected sessions."""
         void = [session for session, entry in self._entries.items() if entry.key and entry.key not in keys]
         for session in void:
             del self._entries[session]
@@ -69,7 +69,7 @@ class Fence:
         return void
 
     def persisted(self, reason: str | None) -> None:
-        """Handles the outcome of the running write: ``reason`` is ``None`` on success."""
+        """Resumes those who wait for the running write of the fence file. ``reason`` says why it failed; ``None`` = it succeeded."""
         waiting, self._persisting = self._persisting or [], None
         if self._persist_next:
             self._persist()

@@ -74,7 +74,7 @@ class Handover:
         self._staying.add(session)
 
     def _waits_for(self) -> set[SessionId]:
-        """Sessions that still have to move away."""
+        """Returns the sessions that must still move to other PNodes before this one shuts down or pauses."""
         return {host.session for host in self._hosts.values() if not host.temporary} - self._staying
 
     def deadline(self) -> tuple[Instant | None, ...]:

@@ -42,7 +42,7 @@ class HomeCollector:
         self._reports = 0
         self._due: tuple[m.Inventory, ...] = ()
         self._dormant: dict[SessionId, set[PeerId]] = {}
-        """The orchestrators that have called a session dormant since the newest report."""
+        """Per session with files here, the orchestrators that say it is not running. Old files are deleted when all agree."""
 
     @property
     def problem(self) -> str:
@@ -56,7 +56,7 @@ class HomeCollector:
             self._out.append(ScanHome())
 
     def link_up(self, now: Instant) -> None:
-        """Schedules the inventory again, because an orchestrator that has not seen it has connected."""
+        """Schedules the report of the home's unused files again, because an orchestrator that has not seen it has connected."""
         self._report_at = now
         self._report(now)
 
@@ -82,7 +82,7 @@ class HomeCollector:
         self._due = (inventory,) if sessions or objects else ()
 
     def take_inventory(self) -> tuple[m.Inventory, ...]:
-        """The inventory for the next heartbeat, if one is due."""
+        """Returns the list of the home's unused sessions and objects for the next heartbeat, if one is due, and only once."""
         due, self._due = self._due, ()
         return due
 

@@ -25,7 +25,7 @@ class LinkState:
     dial_at: Instant | None = None
     pause_s: float
     missed_since: Instant | None = None
-    """Time since which a frame has been waiting for a connection to this peer."""
+    """Time since which this PNode has needed a connection to the peer, for tensors or a split model, without having one."""
     reason: str = ""
     """Reason for the last failure to reach this peer."""
     address: str = ""
@@ -42,7 +42,7 @@ class LinkManager:
         self._bootstrap: dict[str, PeerId | None] = dict.fromkeys(bootstrap)
         self._bootstrap_links = {a: self._link((a,), Instant(0.0)) for a in bootstrap}
         self._away: set[str] = set()
-        """Bootstrap addresses that are unreachable, already reported."""
+        """Addresses of unreachable orchestrators that the volunteer has been told about, so that each is logged only once."""
         self.away = ""
         """Reason for the last failed attempt to reach an orchestrator."""
         self._links: dict[PeerId, LinkState] = {}

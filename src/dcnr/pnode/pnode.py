@@ -68,7 +68,7 @@ from dcnr.protocol.messages import FrameStatus
 from dcnr.session.dataset import is_sha256
 
 _COMPLETE_EVERY = 20
-"""Period, in heartbeats, at which the fields that rarely change are included."""
+"""Every this many heartbeats, one includes the rarely changing statement that a mirror has replaced the store."""
 _FROM_ORCHESTRATORS = m.Exchange | m.RecallStates | m.Unneeded | m.NewAddresses | m.ServeModel | m.AuditAnswer | m.Drain
 """Commands that are ignored unless a connected orchestrator sends them, also in a network without identities."""
 
@@ -105,7 +105,7 @@ class PNodeMachine:
         self._repeat_at: Instant | None = None
         self._frames_at: Instant | None = None
         self._quarantine: tuple[m.Quarantined, Instant] | None = None
-        """The most recent quarantine, and the time at which it ends."""
+        """The most recent notice that the community gives this PNode no work for a while, and the time at which that ends."""
         self._restart: tuple[m.WorkerRestart, ...] = ()
         """The newest restart of a worker, if there was one."""
         self._restart_at = Instant(0.0)

@@ -34,14 +34,14 @@ class Load:
     begin: bool = False
     """Whether to take only the object's weights, with a fresh optimizer state: the object may come from another session."""
     hashes: bool = False
-    """Whether to return the hash that the state would have as a stored object."""
+    """Whether to return the hash that the loaded state would have as a stored object, for the host's receipts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded:
     state: Handle
     sha256: Sha256 = Sha256("")
-    """Hash of the state object, if ``Load.hashes`` is set."""
+    """Hash that the loaded VNode state has as a stored object, for receipts; '' unless ``Load.hashes`` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +87,7 @@ class ForwardDone:
     correct: tuple[tuple[int, ...], ...] = ()
     """Top-1 and top-k hit counts for each of ``segment.costs``, if ``Forward.top_k`` is set."""
     measures: tuple[TensorMeasure, ...] = ()
-    """Norm and direction of each tensor in ``Forward.measured``."""
+    """Norm and direction of each received activation in ``Forward.measured``, for the anomaly detector."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class BackwardDone:
     grads: tuple[TensorRef, ...]
     seconds: float
     measures: tuple[TensorMeasure, ...] = ()
-    """Norm of each tensor in ``Backward.measured``."""
+    """Norm of each received gradient in ``Backward.measured``, for the anomaly detector."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

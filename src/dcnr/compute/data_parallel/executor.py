@@ -1,8 +1,8 @@
 """Runs the tasks of data-parallel training (:mod:`dcnr.pnode.data_parallel.tasks`) on a whole model, whose weights all threads share.
 
-A microbatch's gradient is kept apart until the owner credits it to this PNode, because one that others computed too must enter only one
-sum. Any grouping of microbatches gives the same total (:mod:`dcnr.compute.quantization`). This module keeps the accounts. The tensors are
-in partitions (``partition.py``), one per machine of a group, and ``shard_io.py`` reads, writes and reduces their shards.
+A microbatch's gradient joins this PNode's sum only when the owner says so (``Credit``): if others computed it too, it must enter only one
+sum. Any grouping of microbatches gives the same total (:mod:`dcnr.compute.quantization`). This module tracks which gradient is where. The
+tensors are in partitions (``partition.py``), one per machine of a group, and ``shard_io.py`` reads, writes and reduces their shards.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ Connect = Callable[[str], MemberCalls]
 
 @dataclass(slots=True, kw_only=True)
 class _StepAccounting:
-    """Records which microbatches of an unfinished step are running, awaiting credit, in a sum, or in the total gradient."""
+    """Records which microbatches of an unfinished step are running, computed but not yet summed, in a sum, or in the total gradient."""
 
     running: int = 0
     """Number of microbatches that are being computed."""
     over: bool = False
     """Whether the step accepts no more microbatches: its update has begun, or the weights were given up."""
     waiting: dict[int, tuple[int, bool]] = field(default_factory=dict)
-    """For each computed microbatch without credit: the id of its run in the partitions, and whether its gradient is finite."""
+    """Per computed microbatch whose gradient is in no sum yet: the id under which the partitions keep it, and whether it is finite."""
     summed: dict[int, bool] = field(default_factory=dict)
-    """The credited microbatches in the open sum, and whether each one's gradient is finite."""
+    """The microbatches in the gradient sum that this contributor is accumulating, and whether each one's gradient is finite."""
     written: list[frozenset[int]] = field(default_factory=list)
-    """The microbatches of each sum that has been written."""
+    """The microbatches of each gradient sum that this contributor has written as shards. They must not be added a second time."""
     gathered: list[set[int]] = field(default_factory=list)
     """For each shard, the microbatches that have been added to the updater's total gradient."""
     finite: bool = True
-    """Whether all gradients in the total are finite."""
+    """Whether all gradient sums that the updater has added to the step's total gradient are finite."""
     added: set[t.AddSum] = field(default_factory=set)
 
 
@@ -98,7 +98,7 @@ class ModelExecutor:
 
 
 class _OpenModel:
-    """The loaded model of one session: runs its tasks on the local and remote partitions, and keeps the accounts of its open steps."""
+    """The loaded model of one session: runs its tasks on the local and remote partitions, and tracks each step's microbatches."""
 
     def __init__(self, task: t.Open, objects: Objects, connect: Connect | None) -> None:
         self.whole = whole_model(task)
@@ -117,12 +117,12 @@ class _OpenModel:
         self._step = task.step
         self.delay = self._recipe.delay
         self._condition = threading.Condition()
-        """Guards ``running`` and ``over`` of the open steps, and signals their changes."""
+        """Lock and signal for each step's count of running microbatches and its ``over`` flag, so that an update can wait for them."""
         self._broken = False
         """Whether a failed sum or update has invalidated the weights."""
         self._runs = itertools.count()
         self._steps: dict[int, _StepAccounting] = {}
-        """The open steps, whose weights are loaded."""
+        """Bookkeeping of the steps for which microbatches can be computed: the next one and, with the one-step delay, the one after."""
         try:
             self._load(task)
         except BaseException:
@@ -251,7 +251,7 @@ class _OpenModel:
                 raise AssertionError(f"not a task for a model: {task!r}")
 
     def _expect(self, step: int, *, next: bool = False) -> _StepAccounting:
-        """Returns the accounts of an open step, or raises ``ComputeError``. With ``next``, it must be the oldest open step."""
+        """Returns the bookkeeping of a step that accepts gradients, or raises ``ComputeError``. With ``next``, it must be the oldest."""
         if step not in self._steps or (next and step != self._step + 1):
             raise ComputeError(f"the weights are those after step {self._step}, not for step {step}")
         return self._steps[step]
@@ -288,7 +288,7 @@ class _OpenModel:
         return t.Credited(missing=())
 
     def _drop(self, step: int, microbatches: Iterable[int], *, summed: bool) -> None:
-        """Discards the uncredited gradients of these microbatches and, with ``summed``, the open sum."""
+        """Discards these microbatches' gradients that are in no sum yet and, with ``summed``, the sum that is being accumulated."""
         accounting = self._steps[step]
         runs = [
             accounting.waiting.pop(microbatch)[0] for microbatch in microbatches if microbatch in accounting.waiting

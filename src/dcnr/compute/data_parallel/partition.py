@@ -32,14 +32,14 @@ _Sums = dict[VNodeId, QuantizedGradients]
 
 @dataclass(slots=True, kw_only=True)
 class _StepTensors:
-    """A partition's weights, autograd graphs and gradients of one open step. A *run* is one attempt at computing a microbatch."""
+    """One machine's weights, autograd graphs and gradients of an unfinished step. A *run* is one attempt at computing a microbatch."""
 
     weights: dict[VNodeId, PublishedWeights]
     over: bool = False
     graphs: dict[tuple[int, int], Saved] = field(default_factory=dict)
-    """Autograd graphs between forward and backward, by (run, segment)."""
+    """Autograd graphs that wait for their backward pass, by (id of the attempt at a microbatch, segment)."""
     runs: dict[int, _Sums] = field(default_factory=dict)
-    """Quantized gradients of each run that has no credit yet. Complete ones are stored in the smallest dtype."""
+    """Quantized gradients not yet added to the step's sum, by id of the attempt at a microbatch. Complete ones use the smallest dtype."""
     sum: _Sums = field(default_factory=dict)
 
     def expect_needed(self) -> None:
@@ -68,13 +68,13 @@ class ModelPartition:
         self._trained = [vnode for vnode in whole.trained if whole.hosts[vnode] == host]
         self._specs = [(vnode, spec) for vnode in self._trained for spec in self._network.vnodes[vnode].parameters]
         self._last = next((each.index for each in whole.segments if each.host == host and each.backward), None)
-        """The segment whose backward completes the gradients."""
+        """Index of the segment whose backward pass runs last on this machine, and so completes a microbatch's weight gradients."""
         self._threads = threading.Semaphore(threads)
         self._states: dict[VNodeId, VNodeState] = {}
         self._steps: dict[int, _StepTensors] = {}
         self._changes: Changes = {}
         self._staged: dict[int, list[Array]] = {}
-        """Staged pieces of the updater's weight update, by series, until :meth:`apply`."""
+        """Received pieces of the updater's weight delta, until :meth:`apply`. Keys: 0 = integers, 1 = their scales, 2 = gradient scales."""
 
     # --- states ------------------------------------------------------------------------------------------------
 
@@ -125,7 +125,7 @@ class ModelPartition:
     # --- microbatches ------------------------------------------------------------------------------------------
 
     def begin(self, step: int, ahead: int) -> None:
-        """Opens a step for microbatches. ``ahead`` is the number of updates that will come before the step's own."""
+        """Pins the weights with which a step's microbatches are computed. ``ahead``: the number of updates that come before its own."""
         self._steps[step] = _StepTensors(
             weights={vnode: state.published[ahead] for vnode, state in self._states.items()}
         )
@@ -177,7 +177,7 @@ class ModelPartition:
     # --- sums --------------------------------------------------------------------------------------------------
 
     def credit(self, step: int, runs: Sequence[int]) -> None:
-        """Accumulates the gradients of these runs into the step's open sum."""
+        """Adds the gradients of computed microbatches to the step's gradient sum. ``runs`` are the ids of their computations."""
         open_step = self._steps[step]
         open_step.sum = open_step.sum or self._new_sums(step)
         for run in runs if self._trained else ():
@@ -185,7 +185,7 @@ class ModelPartition:
                 open_step.sum[vnode].include(gradients)
 
     def drop(self, step: int, runs: Sequence[int], summed: bool) -> None:
-        """Discards the gradients of these runs and, with ``summed``, the open sum."""
+        """Discards the gradients of the microbatch computations with the ids ``runs`` and, with ``summed``, the step's gradient sum."""
         open_step = self._steps[step]
         for run in runs:
             open_step.runs.pop(run, None)
@@ -235,7 +235,7 @@ class ModelPartition:
         return FlatBuffer.of([(each.numbers, each.scale, scale)[series] for each, scale in changes]).between(first, end)
 
     def put_update(self, series: int, first: int, values: Array) -> None:
-        """Stages a piece of the weight update for :meth:`apply`. The pieces of a series must come in order."""
+        """Keeps a piece of the updater's weight delta for :meth:`apply`. The pieces of each flat buffer (``series``) must come in order."""
         self._staged[series] = [*(self._staged[series] if first else ()), values]
 
     def apply(self, step: int) -> None:

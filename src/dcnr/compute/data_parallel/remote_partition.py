@@ -47,7 +47,7 @@ class RemotePartition:
     def __init__(self, calls: MemberCalls) -> None:
         self._calls = calls
         self._id = secrets.token_hex(8)
-        """Random id that fences out late calls from an earlier process of the leader."""
+        """Random id that the group's leader sends with each call, so that the remote machine refuses late calls of an earlier proxy."""
 
     def open(self, task: t.Open, address: str) -> None:
         """Creates the partition on the group machine, which drops the one that it had."""

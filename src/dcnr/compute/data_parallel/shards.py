@@ -86,12 +86,12 @@ class FlatBuffer:
         return np.concatenate([piece for piece, _ in self._pieces(first, end)] or [np.empty(0, np.uint8)])
 
     def put(self, first: int, values: Array) -> None:
-        """Replace the elements from ``first`` on."""
+        """Overwrites the flat buffer's elements from ``first`` on with ``values``, in the underlying arrays."""
         for piece, at in self._pieces(first, first + len(values)):
             piece[:] = values[at : at + len(piece)]
 
     def add(self, first: int, values: Array) -> None:
-        """Add to the elements from ``first`` on."""
+        """Adds ``values`` in place to the flat buffer's elements from ``first`` on."""
         for piece, at in self._pieces(first, first + len(values)):
             piece += values[at : at + len(piece)]
 
@@ -115,12 +115,12 @@ class PartitionedBuffer(Generic[_Holder]):
     """The layout of a flat buffer whose tensors are spread over several partitions, each with a local buffer in the same order."""
 
     def __init__(self, tensors: Iterable[tuple[_Holder, int]]) -> None:
-        """``tensors`` gives the holder and the number of elements of each tensor."""
+        """``tensors`` gives, for each tensor, the partition that holds it and its number of elements."""
         self._runs = [(holder, sum(count for _, count in run)) for holder, run in groupby(tensors, lambda t: t[0])]
         self.count = sum(count for _, count in self._runs)
 
     def ranges(self, label: ShardLabel) -> Iterator[tuple[_Holder, int, int]]:
-        """Yields (holder, begin, end) for each consecutive piece of a shard, with positions in the holder's local buffer."""
+        """Yields (partition, begin, end) for each consecutive piece of a shard, with positions in that partition's local buffer."""
         (first, end), at, before = label.bounds(self.count), 0, Counter[_Holder]()
         for holder, count in self._runs:
             low, high = max(first - at, 0), min(end - at, count)
@@ -130,7 +130,7 @@ class PartitionedBuffer(Generic[_Holder]):
             before[holder] += count
 
     def pieces(self, label: ShardLabel, values: Array) -> Iterator[tuple[_Holder, int, Array]]:
-        """Splits a shard's ``values`` by holder: yields (holder, position in its local buffer, view of the values)."""
+        """Splits a shard's ``values`` among the model's partitions: yields (partition, position in its local buffer, view of the values)."""
         at = 0
         for holder, first, end in self.ranges(label):
             yield holder, first, values[at : at + end - first]

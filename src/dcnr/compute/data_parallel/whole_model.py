@@ -96,7 +96,7 @@ class WholeModel:
         columns: Mapping[str, Tensor],
         valid_targets: Sequence[int],
     ) -> ForwardPass:
-        """Pass a microbatch from segment to segment. ``run`` calls :meth:`forward_of`, wherever the segment is."""
+        """Runs a microbatch's forward pass through all segments in order. ``run`` calls :meth:`forward_of` on the segment's machine."""
         definition = self.network.definition
         edges: dict[int, Tensor] = {}
         losses = [0.0] * len(definition.costs)
@@ -148,7 +148,7 @@ class WholeModel:
         )
 
     def backward_by(self, run: Callable[[Segment, Sequence[Tensor]], Sequence[Tensor]]) -> None:
-        """Pass the gradients of a microbatch from segment to segment."""
+        """Runs a microbatch's backward pass through the segments in reverse order. ``run`` computes one segment, on its machine."""
         grads: dict[int, Tensor] = {}
         for segment in reversed(self.segments):
             if segment.backward:

@@ -25,11 +25,11 @@ from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 _PYTHON_ERRORS = (ArithmeticError, LookupError, TypeError, ValueError, AttributeError, RecursionError)
 _CONTINUE = "DCNR_CONTINUES_HERE "
-"""Marker that is appended to a message that is continued. Its space shows whether the template trims messages."""
+"""Marker for ``continue_final_message``: appended to the last message, to cut the prompt there. Its space shows any trimming."""
 
 
 class _Generation(Extension):
-    """``{% generation %}`` marks what a model is trained on. It prints what it contains."""
+    """Jinja extension for the ``{% generation %}`` tag, with which chat templates mark what is trained on. It prints its content."""
 
     tags = {"generation"}  # noqa: RUF012 - As the base declares it.
 

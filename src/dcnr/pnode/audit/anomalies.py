@@ -12,7 +12,7 @@ from dcnr.trust.bounds import Bounds, TensorMeasure
 from dcnr.trust.receipts import Way
 
 KEPT_MOST = 4
-"""Number of snapshot steps whose bounds are remembered. A rollback goes to the newest peer snapshot or one of two checkpoints."""
+"""Number of snapshots for which the anomaly detector saves its bounds. Rollbacks go to the last peer snapshot or two checkpoints."""
 
 
 class AnomalyDetector:
@@ -23,23 +23,23 @@ class AnomalyDetector:
         self._ways = ways
         self._microbatches = microbatches
         self._measures: dict[tuple[Way, int], list[TensorMeasure]] = {}
-        """Norms and directions by (way, step), for steps whose microbatches have not all arrived."""
+        """Norm and direction of each received tensor, by ((edge, direction), step), until all microbatches of the step have arrived."""
         self._bounds: dict[Way, Bounds] = {}
         self._saved_bounds: dict[int, dict[Way, Bounds]] = {}
-        """Saved bounds for each step with a snapshot, to be restored after a rollback."""
+        """The anomaly detector's bounds as they were at each step with a snapshot, to be restored after a rollback."""
 
     def inherit(self, before: AnomalyDetector, base_step: int) -> None:
-        """Restores the bounds that an earlier placement here had after ``base_step``, so that they also apply to a new sender."""
+        """Restores the anomaly bounds that an earlier placement here had after ``base_step``, so that they also apply to a new sender."""
         kept = before._saved_bounds.get(base_step, {})
         self._bounds = {way: bounds for way, bounds in kept.items() if way in self._ways}
         self.keep(base_step)
 
     def among(self, edges: Iterable[int], direction: Direction) -> tuple[Way, ...]:
-        """Returns the watched (edge, direction) pairs among ``edges``."""
+        """Returns the (edge, direction) pairs among ``edges`` whose incoming tensors are checked for anomalies."""
         return tuple(way for edge in edges if (way := (edge, direction)) in self._ways)
 
     def measured(self, step: int, ways: Sequence[Way], measures: Sequence[TensorMeasure]) -> None:
-        """Records the measures of one microbatch, and checks the bounds when those of the step are complete."""
+        """Records the norms and directions of a microbatch's received tensors. When a step has all, reports outliers to the owner."""
         for way, measure in zip(ways, measures, strict=True):
             of_step = self._measures.setdefault((way, step), [])
             of_step.append(measure)
@@ -61,6 +61,6 @@ class AnomalyDetector:
                 host.out.append(Send(peer=host.owner, message=message))
 
     def keep(self, step: int) -> None:
-        """Saves the current bounds, because a snapshot of ``step`` is being taken."""
+        """Saves the current anomaly bounds for a later rollback, because a snapshot of ``step`` is being taken."""
         self._saved_bounds[step] = dict(self._bounds)
         self._saved_bounds = {s: self._saved_bounds[s] for s in sorted(self._saved_bounds)[-KEPT_MOST:]}

@@ -27,13 +27,13 @@ class EvidenceUploader:
         self._uploads: dict[int, KeptObject] = {}
 
     def plan(self, message: m.SnapshotAt) -> str:
-        """Plans to store the states after a step, and the inputs of the next one. Returns the reason of a refusal, or ''."""
+        """Plans to store an audit's evidence: the states after a step, and the next step's inputs. Returns why it refuses, or ''."""
         self._step, self._token = message.step + 1, message.token
         # The states before the first step follow from the seed, or the session has stored them.
         return self._snapshots.plan(message, base=True) if message.step else ""
 
     def entered(self, step: int, tensor: TensorRef) -> None:
-        """Stores a received tensor or a column of examples, if it is an input of the disputed step."""
+        """Stores a received tensor or a column of examples as evidence, if it is an input of the step that an audit disputes."""
         sha256 = Sha256(tensor.digest or "")
         if step != self._step or sha256 in self._seen:
             return

@@ -30,16 +30,16 @@ class Tampering(Enum):
     NAN = auto()
     SCALED = auto()
     FLIPPED = auto()
-    """The sign is flipped; in an optimizer step, the sign of the gradients."""
+    """A cheating PNode flips the sign of its result; in an optimizer step, the sign of the gradients."""
     NOISY = auto()
     COPIED = auto()
-    """An input of the task in place of the result, or the previous result if no input has its shape."""
+    """A cheating PNode sends an input of the task in place of the result, or the previous result if no input has its shape."""
     STALE = auto()
-    """The result of the previous microbatch is sent again."""
+    """A cheating PNode sends the result of the previous microbatch again."""
     FROZEN = auto()
-    """The optimizer step changes no weight."""
+    """A cheating PNode's optimizer step changes no weight."""
     CORRUPT = auto()
-    """The snapshot of a state has other weights than the state."""
+    """A cheating PNode puts other weights into a snapshot than those that it computes with."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +67,7 @@ KINDS: Mapping[str, MisbehaviorSpec] = {
     TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
     "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
 }
-"""The misbehaviors by name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` describes each."""
+"""The ways in which a test PNode can cheat, by name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` describes each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,12 +84,12 @@ class Misbehaviour:
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self.others_idle = False
-        """Whether other PNodes have time to check this one."""
+        """Whether other PNodes are idle and could audit this one, in which case a ``timed`` cheater is honest."""
         self._step = 0
         self._careful_steps = CAREFUL_STEPS
 
     def lie(self, task: Task) -> Lie | None:
-        """How the result of a task is to be changed; ``None`` = not at all. Serving is always honest."""
+        """Returns how a cheating PNode falsifies the result of a task; ``None`` = not at all. Inference is always honest."""
         kind = KINDS[self.kind]
         self._watch(task)
         if kind.change is None or not isinstance(task, kind.tasks) or (isinstance(task, Forward) and not task.training):
@@ -105,7 +105,7 @@ class Misbehaviour:
         return Lie(change=kind.change, noise=noise)
 
     def _watch(self, task: Task) -> None:
-        """Counts the steps since the last snapshot. The initial state counts as one."""
+        """Counts down the steps after a snapshot, or after the start, in which a ``timed`` cheater stays honest."""
         if isinstance(task, Snapshot):
             self._careful_steps = CAREFUL_STEPS
         elif isinstance(task, Update) and task.step != self._step:
@@ -118,7 +118,7 @@ def _noise(step: int, microbatch: int) -> int:
 
 
 def wrong_gradient(kind: str, step: int, microbatch: int) -> Tampering | None:
-    """How a contributor of this kind changes the gradient of a microbatch; ``None`` = not at all. '' is an honest one."""
+    """Returns how a contributor with the misbehavior ``kind`` ('' = honest) falsifies a microbatch's gradient; ``None`` = not at all."""
     if not kind or Backward not in KINDS[kind].tasks or (kind == NOISE and _noise(step, microbatch) % NOISY_SHARE):
         return None
     return KINDS[kind].change

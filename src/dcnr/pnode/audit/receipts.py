@@ -38,7 +38,7 @@ class Receipts:
         return self._sign is not None
 
     def loaded(self, vnode: VNodeId, sha256: Sha256) -> None:
-        """Records the hash of a frozen VNode's state object."""
+        """Records the hash of a frozen VNode's loaded state, for the host's receipts."""
         self._books.loaded(vnode, sha256)
 
     def received(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
@@ -49,7 +49,7 @@ class Receipts:
             self._host.out.append(Retain(session=self._host.session, step=step, tensor=tensor))
 
     def opened(self, message: m.OpenMicrobatch, columns: Mapping[str, TensorRef]) -> None:
-        """Records the hashes of a microbatch's examples, and the numbers of valid targets."""
+        """Records the hashes of a microbatch's examples and the numbers of valid targets, for the step's receipt."""
         if self._sign is None:
             return
         self._books.opened(
@@ -68,12 +68,12 @@ class Receipts:
             self._books.loss(step, microbatch, cost, loss)
 
     def closed(self, step: int) -> None:
-        """Records that a segment has finished one microbatch of ``step``."""
+        """Counts a microbatch of ``step`` that a segment has finished. The step's receipt is signed only when all are."""
         if self._sign is not None:
             self._books.closed(step)
 
     def summarized(self, step: int, summaries: Iterable[tuple[VNodeId, float, bool]]) -> None:
-        """Records the squared gradient norms of a step, and which of them are not finite."""
+        """Records each VNode's squared gradient norm, or that it is not finite, for the step's receipt."""
         if self._sign is not None:
             known = list(summaries)
             self._books.summarized(
@@ -88,7 +88,7 @@ class Receipts:
             self.sign_complete()
 
     def sign_complete(self) -> None:
-        """Sign and report the steps that have become complete."""
+        """Signs the receipt of each step that has become complete, and sends it to the session's owner."""
         if self._sign is None:
             return
         host = self._host
@@ -107,13 +107,13 @@ class Receipts:
         return (self._sign(STORED, state.to_bytes()),)
 
     def settled(self, step: int) -> None:
-        """Drops the receipts up to ``step``, which the owner no longer needs."""
+        """Stops retransmitting the receipts up to ``step``, which the session's owner no longer needs for audits."""
         self._unsettled = [receipt for receipt in self._unsettled if receipt.step > step]
 
     def repeat(self) -> None:
-        """Retransmits the unsettled receipts after a reconnection or a change of the owner."""
+        """Retransmits the receipts that the session's owner may still need, after a reconnection or a change of the owner."""
         self._host.out.extend(Send(peer=self._host.owner, message=receipt) for receipt in self._unsettled)
 
     def inherit(self, older: Receipts, base_step: int) -> None:
-        """Takes over the unsettled receipts of an older placement, except those of steps that will be recomputed."""
+        """Takes over an older placement's receipts that the owner may still need, except those of steps that will be recomputed."""
         self._unsettled = [receipt for receipt in older._unsettled if receipt.step <= base_step]

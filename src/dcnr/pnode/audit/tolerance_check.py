@@ -19,16 +19,16 @@ Tensors = tuple[TensorRef, ...]
 
 
 class TensorComparer:
-    """Compares an auditor's tensors with the claimed ones, one request at a time. Its own wait in the home: a step's may exceed memory."""
+    """Compares an auditor's outputs with the audited PNode's, one request at a time. Its own wait on disk: a step's may exceed memory."""
 
     def __init__(self, host: Assignment) -> None:
         self._host = host
         self._sent: dict[tuple[Way, int, int], TensorRef] = {}
-        """The auditor's retained outputs, without handles, by ((edge, direction), step, microbatch)."""
+        """The auditor's own outputs that wait on disk for a comparison, by ((edge, direction), step, microbatch). They have no handles."""
         self._reading: dict[int, Callable[[Tensors | Unavailable], None]] = {}
         self._begun = 0
         self._held: dict[int, Tensors] = {}
-        """Tensors that are in memory for each running comparison, by its number."""
+        """The audited PNode's and the auditor's tensors that each running comparison holds in memory, by the comparison's number."""
 
     def sent(self, way: Way, step: int, microbatch: int, tensor: TensorRef) -> None:
         """Retains a tensor that the auditor has computed, for a later comparison."""
@@ -37,13 +37,13 @@ class TensorComparer:
             self._sent[way, step, microbatch] = replace(tensor, handle=Handle(0))
 
     def compare(self, message: m.Compare) -> None:
-        """Starts a comparison. It is ignored if the tensors were not retained, which only happens if the ticket did not ask for that."""
+        """Starts comparing an audited PNode's outputs with the auditor's. Ignored if the ticket did not ask to retain the latter."""
         keys = [((tensor.edge, tensor.direction), message.step, message.microbatch) for tensor in message.tensors]
         if all(key in self._sent for key in keys):
             self._host.flows.start(self._compare(message, tuple(self._sent[key] for key in keys)))
 
     async def _compare(self, asked: m.Compare, kept: Tensors) -> None:
-        """Fetches the claimed tensors and the auditor's own (``kept``), and reports their deviations."""
+        """Fetches the audited PNode's outputs and the auditor's own (``kept``), and reports their deviations to the owner."""
         host = self._host
         self._begun += 1
         number = self._begun
@@ -75,7 +75,7 @@ class TensorComparer:
             self._host.out.append(Release(handles=tuple(tensor.handle for tensor in tensors)))
 
     async def _read(self, asked: m.Compare, peer: PeerId, session: SessionId, tensors: Tensors) -> Tensors:
-        """Fetches retained tensors from ``peer``, or with '' from the home. Raises :class:`Unavailable`."""
+        """Fetches tensors that were kept for audits from ``peer``, or with '' from this PNode's home. Raises :class:`Unavailable`."""
 
         def fetch(then: Callable[[Tensors | Unavailable], None]) -> None:
             id = self._host.ids.next()

@@ -50,7 +50,7 @@ class ContributorSession:
         rows, delay = self.record.recipe.rows, self.record.recipe.delay
         one, two = (contributor_bytes(self.network, rows=rows, threads=count, delay=delay) for count in (1, 2))
         self._bytes = one, two - one
-        """Memory that the contributor needs with one thread, and for each further thread."""
+        """Bytes of memory that the contributor needs: (with one thread, for each further thread)."""
         self._threads = 1
         self._cut: GroupPartition | None = None
         self.refusal = ""
@@ -58,7 +58,7 @@ class ContributorSession:
         self.computed = 0
         """Number of microbatches computed so far, for display."""
         self.report_at: Instant | None = None
-        """Deadline of the next periodic report to the owner."""
+        """Time at which the contributor's next periodic progress report to the session's owner is due."""
         self._processes = processes
         self._ids = ids
         self._limits = limits
@@ -67,14 +67,14 @@ class ContributorSession:
         self._now = now
         self._identity = identity
         self._work: m.Work | None = None
-        """The newest ``Work`` message, of any step."""
+        """The owner's newest ``Work`` message, of any step: the weights and microbatches that this contributor should have."""
         self._steps: dict[int, LocalStep] = {}
-        """The open steps, ascending. With a delay there are two."""
+        """The training steps that this contributor works on, ascending. With the one-step delay there are two."""
         self._loading = False
         self._reading: tuple[Sha256, ...] = ()
         """Weight shards that the worker process is loading, which must stay in the home until it has finished."""
         self._report_due = False
-        """Whether the owner must be sent a report at the next :meth:`advance`."""
+        """Whether the contributor has progress to report to the session's owner at the next :meth:`advance`."""
         self._reads: dict[int, Callable[[TransferEvent], None]] = {}
         self.shard_exchange = ShardExchange(self, ids, out, Flows(beside=flows), limits.sent_at_once)
 
@@ -107,7 +107,7 @@ class ContributorSession:
         return (0 if self.updates else one) + (self.threads - 1) * more
 
     def fit(self, free_bytes: int) -> int:
-        """Use as many threads as there is memory for. Returns the number of missing bytes, not positive if there is room."""
+        """Partitions the model over the group, or uses as many threads as fit in memory. Returns the missing bytes; <= 0 if it fits."""
         if self.process is None:
             self._cut = self._processes.group.cut(self.network, self.record.recipe, free_bytes, updates=False)
         missing = self.reserved_bytes - free_bytes
@@ -184,7 +184,7 @@ class ContributorSession:
 
     @property
     def process(self) -> ModelProcess | None:
-        """The worker process, if it is assigned to this session."""
+        """The PNode's data-parallel worker process, if it is assigned to this contributor's session."""
         current = self._processes.current
         return current if current is not None and current.session == self.ticket.session else None
 
@@ -204,7 +204,7 @@ class ContributorSession:
         self._settle(None)
 
     def _settle(self, step: int | None) -> None:
-        """Deletes the examples that were retained as evidence, up to a step; ``None`` = all."""
+        """Deletes the examples that the contributor has kept for audits, up to ``step``; ``None`` = all."""
         if self._identity is not None:
             self._out.append(Settle(session=tasks.shared(self.ticket.session), step=step))
 
@@ -262,7 +262,7 @@ class ContributorSession:
                     )
 
     def _next_weights(self, process: ModelProcess) -> m.Weights | None:
-        """Returns the next update or complete weights on the way to the newest version, if all their shards have arrived."""
+        """Returns the weight delta or full weights that the contributor must load next, if all their shards have arrived."""
         way = () if self._work is None or process.updates else self._work.weights
         known = [weights.version for weights in way]
         weights = next(iter(way[known.index(process.version) + 1 if process.version in known else 0 :]), None)

@@ -45,13 +45,13 @@ class ShardExchange:
         self._out = out
         self._flows = flows
         self._number = 0
-        """Sequence number of the newest ``Exchange`` message."""
+        """Sequence number of the owner's newest list of shards to send, fetch and add (``Exchange``). Older lists are ignored."""
         self._orders: dict[int, m.Outcome | None] = {}
-        """Outcome of each current order, by its number; ``None`` = it has not finished."""
+        """Outcome of each shard upload, download or addition that the owner has ordered, by order number; ``None`` = not finished."""
         self._running: dict[int, int] = {}
-        """Transfer id of each running order, by the order's number."""
+        """Transfer id of each running shard upload or download, by the number of the owner's order."""
         self._unsent: dict[int, m.Transfer] = {}
-        """Unfinished upload orders, in the order in which they get their turn."""
+        """The shard uploads that the owner has ordered and that have not finished, by order number. The first few are running."""
         self._transfers: dict[int, Callable[[TransferEvent], None]] = {}
         self._sums: dict[Sha256, int] = {}
         """Step of each gradient shard that was written on this PNode, by hash."""
@@ -87,14 +87,14 @@ class ShardExchange:
                 self._flows.start(self._reduce(addition))
 
     def stop(self) -> None:
-        """Cancels all orders, because the owner has changed or the contribution has ended."""
+        """Cancels all shard transfers and additions, because the session's owner has changed or the contribution has ended."""
         self._number = 0
         self._keep(set())
         self._flows.stop()
         self._transfers = {}
 
     def _keep(self, numbers: set[int]) -> None:
-        """Cancels all orders except those with these numbers."""
+        """Cancels the shard transfers and forgets the owner's orders, except those with these numbers."""
         self._orders = {number: outcome for number, outcome in self._orders.items() if number in numbers}
         self._unsent = {number: order for number, order in self._unsent.items() if number in numbers}
         for number in [number for number in self._running if number not in numbers]:

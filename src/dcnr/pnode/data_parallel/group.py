@@ -24,7 +24,7 @@ class GroupPartition:
     window: int
     """Number of microbatches in flight in the group's pipeline."""
     own_bytes: int
-    """Memory that the leader's own partition needs."""
+    """Memory that the group's leader (this PNode) needs for its own part of the model."""
 
     def needs_others_than(self, members: Sequence[Member]) -> bool:
         return not {share.address for share in self.shares} <= {"", *(member.address for member in members)}
@@ -38,9 +38,9 @@ class MachineGroup:
         self._own = Capacity(memory_bytes=0, threads=capabilities.threads, gflops=capabilities.gflops)
 
     def cut(self, network: Network, recipe: Recipe, free_bytes: int, *, updates: bool) -> GroupPartition | None:
-        """Partitions a model, with a window that keeps all threads busy or is as large as fits. ``None`` = no group, or it does not fit.
+        """Partitions a model over the group, with as many microbatches in flight as keep all threads busy, or as fit in memory.
 
-        ``free_bytes`` is the leader's free memory. ``updates``: include the optimizer state.
+        ``None`` = no group, or no fit. ``free_bytes`` is the leader's free memory. ``updates``: include the optimizer state.
         """
         if not self.members:
             return None

@@ -41,11 +41,11 @@ class SumSigner:
 class _LocalSum:
     microbatches: set[int] = field(default_factory=set)
     written: bool = False
-    """Whether the sum is closed and being written, so that no more gradients are added to it."""
+    """Whether writing this gradient sum as shards has begun, so that no more gradients are added to it."""
     shards: tuple[m.Slice, ...] = ()
     receipt: tuple[m.Signed, ...] = ()
     reported: bool = False
-    """Whether the shards were reported to the owner since its newest ``Work`` message."""
+    """Whether the contributor has told the owner the shards of this gradient sum since the owner's newest ``Work`` message."""
 
 
 class LocalStep:
@@ -68,9 +68,9 @@ class LocalStep:
         self.work: m.Work | None = None
         """The newest ``Work`` message for this step from the current owner and placement."""
         self._assigned: tuple[int, ...] = ()
-        """The assigned microbatches in their order, including backup copies of a straggler's."""
+        """The microbatches that the owner has assigned to this contributor, in order, including speculative repeats of a straggler's."""
         self._credited: tuple[int, ...] = ()
-        """The assigned microbatches that the owner credits to this PNode: only their gradients enter its sum."""
+        """The microbatches whose gradients the owner wants in this contributor's sum: the assigned ones without speculative repeats."""
         self._examples: dict[int, tuple[TensorRef, ...] | None] = {}
         """Prefetched examples of the microbatches that have not started; ``None`` = they are being fetched."""
         self._begun: set[int] = set()
@@ -78,10 +78,10 @@ class LocalStep:
         """Hashes of the example columns of each started microbatch, for the receipt."""
         self._computed: dict[int, m.Computed] = {}
         self._uncredited: set[int] = set()
-        """Computed microbatches whose gradients wait in the worker process until they are credited."""
+        """Computed microbatches whose gradients are not in a sum yet: the worker process keeps them until the owner wants them added."""
         self._sums: dict[int, _LocalSum] = {}
         self._unreported: list[int] = []
-        """Computed microbatches that have not been reported to the owner."""
+        """Microbatches that this contributor has computed, and whose losses its next report to the session's owner must include."""
 
     def follow(self, work: m.Work, compute: tuple[int, ...], repeat: tuple[int, ...]) -> None:
         self.work, self._credited = work, compute
@@ -91,13 +91,13 @@ class LocalStep:
     # --- reports --------------------------------------------------------------------------------------------
 
     def repeat_everything(self) -> None:
-        """Marks all results as unreported, because the owner may have discarded the earlier reports."""
+        """Puts all computed microbatches and sums of the step into the next report again, because the owner may have discarded them."""
         self._unreported = sorted(self._computed)
         for local_sum in self._sums.values():
             local_sum.reported = False
 
     def report(self) -> m.StepContribution:
-        """Returns the step's progress that has not been reported, and marks it as reported."""
+        """Returns the step's microbatch results and sums that the contributor has yet to tell the owner, and marks them as reported."""
         report = m.StepContribution(
             step=self.step,
             number=0 if self.work is None else self.work.number,
@@ -205,8 +205,8 @@ class LocalStep:
     # --- sums -----------------------------------------------------------------------------------------------
 
     def add(self, process: ModelProcess, work: m.Work) -> None:
-        """Gradient accumulation: adds the credited gradients to the open sum, and writes the closed sums that the owner wants delivered."""
-        # Discard the backup copies for which another contributor got the credit.
+        """Adds the gradients that the owner wants from this PNode to the open sum, and writes the closed sums that it wants as shards."""
+        # Discard the speculative repeats whose gradients the owner takes from another contributor.
         self.forget(process, self._uncredited.difference(self._assigned))
         for number, local_sum in list(self._sums.items()):
             if number >= work.sum:

@@ -1,8 +1,8 @@
 """Tasks for the worker process of data-parallel training, which computes quantized gradients, reduces them, and may run the optimizer.
 
-:class:`dcnr.runtime.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Credits and sums of a
-finished step have no effect, and do not fail. Objects are files in the home, named by their sha256: states under the session; gradient
-sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SHARDS_MOST`` shards (*slices*).
+:class:`dcnr.runtime.process_worker.ProcessWorker` runs microbatches concurrently and all other tasks in order. Tasks that add to or write
+the sum of a finished step have no effect, and do not fail. Objects are files in the home, named by their sha256: states under the session;
+gradient sums, updates and complete weights under :func:`~dcnr.ids.shared`, each as 1 to ``SHARDS_MOST`` shards (*slices*).
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ class Open:
     step: int
     states: tuple[tuple[VNodeId, Sha256], ...] = ()
     begin: bool = False
-    """Whether the states come from another session, so that only their weights are used."""
+    """Whether training begins from these states, which may be another session's, so that only their weights are loaded."""
     weights: tuple[Sha256, ...] = ()
     updates: bool = False
     """Whether to keep the optimizer state too, as an updater does."""
     shares: tuple[Share, ...] = ()
-    """The partition of each machine, if a group holds the model."""
+    """The VNodes and threads of each machine, if a group of machines holds the model together."""
     window: int = 0
     """Number of microbatches in flight, if a group holds the model."""
 
@@ -64,7 +64,7 @@ class Opened:
     version: str
     """Version hash of the loaded weights, as in :class:`ModelUpdated`."""
     earlier: str
-    """Version hash of the weights that the next step reads. It differs from ``version`` only with a delay."""
+    """Version hash of the weights for the next step's gradients. With the one-step delay, these are older than the newest."""
     seconds: float
 
 
@@ -72,13 +72,13 @@ class Opened:
 class Microbatch:
     """Run forward and backward for a microbatch of the next step (with a delay, of the next two). Result: :class:`MicrobatchDone`.
 
-    The gradient is kept apart until :class:`Credit`. The task fails if its step's update comes first: nobody needs it then.
+    The gradient is kept until :class:`Credit` adds it to the sum. The task fails if its step's update comes first: nobody needs it then.
     """
 
     step: int
     microbatch: int
     columns: tuple[TensorRef, ...]
-    """The examples, one tensor for each of ``Opened.columns``."""
+    """The microbatch's examples: one tensor for each dataset column in ``Opened.columns``."""
     valid_targets: tuple[int, ...]
     """Number of valid targets for each loss, counted over the whole step."""
 
@@ -123,7 +123,7 @@ class WriteSum:
 
     step: int
     slices: int
-    """Number of shards, which have about equal numbers of values. It must be the same for all sums of a step."""
+    """Number of shards, of about equal length, into which the gradient sum is split. It must be the same for all sums of a step."""
     digests: bool = False
     """Whether to also hash the integers of each shard, for a receipt."""
 
@@ -155,11 +155,11 @@ class AddSlices:
 
     step: int
     slice: int
-    """Index of the shard, from 0."""
+    """Index, from 0, of the shard of the gradient that the reducer adds up."""
     slices: int
     parts: tuple[tuple[Sha256, Microbatches], ...]
     digests: tuple[Sha256, ...] = ()
-    """Expected digests (``Sliced.digests``) of the first inputs; an empty one is not compared."""
+    """Expected hash of the integers (``Sliced.digests``) of each of the first shards to be added; an empty one is not checked."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,7 +167,7 @@ class Unusable:
     """A reduction has failed, because an input is missing, not finite, another shard, or has other microbatches or digest than declared."""
 
     part: int
-    """Index of the faulty input in ``AddSlices.parts``. Several inputs may name the same object."""
+    """Index in ``AddSlices.parts`` of the gradient shard that the reducer could not add. Several entries may name the same object."""
     reason: str
 
 

@@ -66,7 +66,7 @@ class UpdaterSnapshots(SnapshotWriter):
             self._in_home(vnode, step, sha256, size_bytes)
 
     def _delete_since(self, before: Collection[Sha256]) -> None:
-        """Deletes obsolete objects by name, because the worker process may be writing new ones."""
+        """Deletes the snapshot objects in ``before`` that are no longer kept, by name, because the worker process may write new ones."""
         if unused := tuple(sorted(set(before) - self.objects())):
             self._host.out.append(Delete(session=self._host.session, objects=unused, own=True))
 
@@ -92,7 +92,7 @@ class UpdaterHost(Host):
         self._request: m.Gather | None = None
         self._gathering = False
         self._published: dict[int, m.Published] = {}
-        """The most recently published weights, by step. Other PNodes may still need their objects."""
+        """The updater's reports of its last few weight versions, by step. Other PNodes may still download the shards that they name."""
 
     def needed_bytes(self) -> int:
         # An updater also computes microbatches, because there may be no other contributor.

@@ -55,7 +55,7 @@ class ModelProcess:
         self.version = ""
         """Version hash of the loaded weights; '' = none are loaded."""
         self.earlier = ""
-        """Version hash of the weights that the next step reads. It differs from ``version`` only with a delay."""
+        """Version hash of the weights for the next step's gradients. With the one-step delay, these are older than the newest."""
         self.step = -1
         """The step whose optimizer step produced the loaded weights."""
         self.columns: tuple[str, ...] = ()
@@ -65,7 +65,7 @@ class ModelProcess:
         self.computing = 0
         """Number of submitted microbatches that have not returned."""
         self._changing = 0.0
-        """While the weights are being changed, the last step whose microbatches are aborted; otherwise 0."""
+        """While the worker process changes its weights, the last step whose microbatches that aborts (inf = all); otherwise 0."""
 
     def run(self, task: tasks.Task) -> Asked[Any]:
         """Returns an awaitable for a task's result. A failure ends the process, except in ``AddSlices``, whose result is then the reason."""
@@ -98,7 +98,7 @@ class ModelProcess:
             user.process_changed(self)
 
     def over(self, step: int) -> bool:
-        """Whether the process lacks the weights for the microbatches of ``step``, or is replacing them."""
+        """Whether the worker process lacks the weights for the microbatches of ``step``, or is replacing them."""
         return not max(self.step, self._changing) < step <= self.step + 1 + self.delay
 
 

@@ -58,7 +58,7 @@ class Assignment:
     """Signs with this PNode's key; ``None`` = the network has no identities."""
     numeric_class: str = ""
     order: RowOrder | None = None
-    """Order of all examples of the session, for prefetching."""
+    """The order in which the session reads its training examples, from which the next ones are prefetched."""
     flows: Flows = field(default_factory=Flows)
     """The host's flows, which are stopped when it is dropped."""
 
@@ -70,9 +70,9 @@ class Assignment:
         self.auditing = tickets.session.startswith(AUDIT)
         """Whether this host recomputes another PNode's steps as an auditor. Its outputs are then hashed, not sent."""
         self.temporary = self.serving or self.auditing
-        """Whether this host serves or audits. It then has no log, fence or snapshots, and expires when it is not used."""
+        """Whether this host runs inference or an audit, not training. It then has no log, fence or snapshots, and expires if unused."""
         self.stored_in: SessionId = tickets.trained if self.temporary else self.session
-        """The session whose stored objects are read; for serving and audits, the training session."""
+        """The training session whose stored states this host reads: its own, or the one that it runs inference for or audits."""
         self.neighbours = {n.peer: n for n in tickets.neighbours}
         self.neighbours[self.me] = m.Neighbour(peer=self.me, incarnation=self.incarnation, addresses=())
         placement = {place.vnode: str(place.peer) for place in tickets.placement}

@@ -23,7 +23,7 @@ class Host(Assignment):
     loading: StateLoader
     snapshots: SnapshotWriter
     _transferring: tuple[Any, ...]
-    """Components that start transfers. Each has ``owns`` and ``transfer_failed``."""
+    """The host's components that upload or download, to which outcomes are routed. Each has ``owns`` and ``transfer_failed``."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -47,18 +47,18 @@ class Host(Assignment):
         self.receipts.inherit(older.receipts, self.tickets.base_step)
 
     def begin(self) -> None:
-        """Called when the ticket is accepted."""
+        """Starts the host, once the PNode has accepted its ticket."""
         self.accepted = True
 
     def frame_status(self, peer: PeerId, frame: m.TensorFrame) -> tuple[m.FrameStatus, str]:
-        """Decides the acknowledgment of a frame from its header. Only a pipeline stage accepts frames."""
+        """Decides from its header whether an incoming activation or gradient is accepted. Only a pipeline stage accepts any."""
         return m.FrameStatus.REFUSED, f"edge {frame.edge} does not end here"
 
     def frame(self, frame: m.TensorFrame) -> None:
-        """Consumes an accepted frame, and takes over the reference to its tensor."""
+        """Consumes an accepted activation or gradient from another PNode, and takes over the reference to its tensor."""
 
     def duplicate_frame(self, peer: PeerId, frame: m.TensorFrame) -> None:
-        """Checks a retransmitted frame against the first copy."""
+        """Checks that an activation or gradient that arrives a second time has the same bytes as the first time."""
 
     def obey(self, peer: PeerId, message: m.Message) -> None:
         """Carries out a command of the session's owner."""
@@ -150,12 +150,12 @@ class Host(Assignment):
         """Called when the data-parallel worker process of this session has ended."""
 
     def retire(self) -> None:
-        """Stops starting new work. Handles are kept until the running tasks have ended."""
+        """Stops a dropped host from starting new work. Its tensors and states are kept until its running tasks have ended."""
         self.dropped = True
         self.flows.stop()
 
     def release(self) -> None:
-        """Releases all handles. No task of this host may be running."""
+        """Frees all tensors and states of a dropped host. None of its tasks may be running."""
         handles = [s.handle for s in self.states.values() if s.handle is not None] + self._clear()
         self.states = {}
         if handles:

@@ -28,7 +28,7 @@ class StateLoader:
         self._unread: set[VNodeId] = set()
         self._sources: dict[VNodeId, Handle] = {}
         self._local = 0
-        """Number of states that were read from this machine's disk."""
+        """Number of VNode states that were found on this machine's disk instead of downloaded, for the report to the owner."""
 
     def begin(self) -> None:
         """Starts loading all states. Idempotent."""

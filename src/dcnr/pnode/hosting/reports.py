@@ -52,12 +52,12 @@ class ReportSender:
         self.newest_step = base_step
         self._host = host
         self._kept: list[tuple[int, m.Message]] = []
-        """Reports that are kept for retransmission, as (step, report)."""
+        """The host's recent reports to the session's owner, as (step, report), kept for retransmission after a reconnection."""
         self._losses: list[m.Loss | m.Published] = []
         """Loss reports since the newest committed checkpoint, which a new owner needs."""
         self._batched = host.tickets.batched
         self._waiting: list[m.Message] = []
-        """Buffered reports, which are sent in a batch with the next one."""
+        """The host's reports to the session's owner that are not urgent, and wait to be sent in one batch with the next urgent one."""
 
     def send(self, step: int, message: m.Message, *, waits: bool = False) -> None:
         """Sends a report, and keeps it for retransmission. The owner's window bounds the number of steps whose reports can be lost.
@@ -98,7 +98,7 @@ class ReportSender:
         )
 
     def kept_from(self) -> int:
-        """Returns the first step whose reports are all still kept."""
+        """Returns the first step for which the host can still retransmit all its reports to the session's owner."""
         # A serving host has one microbatch per step.
         microbatches = 1 if self._host.serving else self._host.recipe.microbatches
         return self.newest_step - self._host.tickets.window // microbatches - 2

@@ -48,14 +48,14 @@ class SnapshotWriter:
     def __init__(self, host: Assignment, receipts: Receipts) -> None:
         base_step = host.tickets.base_step
         self.stored: dict[int, dict[VNodeId, m.Stored]] = {}
-        """``Stored`` reports by step and VNode, which are repeated until the owner answers them."""
+        """The host's reports that a snapshot's state is uploaded, by step and VNode. They are repeated until the owner answers."""
         self._host = host
         self._receipts = receipts
         self._plans: dict[int, _PlannedSnapshot] = {}
         self._copying: dict[int, int] = {}
-        """Number of VNodes, by step, whose copy is being made or written."""
+        """Number of VNode states, by step, that are being copied for a snapshot or written to disk."""
         self._deferred: dict[int, list[VNodeId]] = {}
-        """VNodes, by step, whose copies wait until the earlier ones are written."""
+        """VNodes, by step, whose states are copied for a snapshot only when the earlier copies are on disk, to bound memory."""
         self._keeps: dict[int, tuple[VNodeId, int]] = {}
         self._uploads: dict[int, _SnapshotObject] = {}
         self._waiting_updates: list[Callable[[None], None]] = []
@@ -64,12 +64,12 @@ class SnapshotWriter:
         self._committed = base_step
         self._peer_snapshot_step = base_step
         self._settled: float = base_step if receipts.wanted else inf
-        """First step whose states must be kept, because an auditor may start from them."""
+        """First step whose snapshot must stay in the home, because an auditor may start from it; inf = the session has no audits."""
         self._unsent: list[_SnapshotObject] = []
-        """Objects whose upload waits for its turn or, after a change of the owner, until the new one requests the step."""
+        """Snapshot objects whose upload waits for its turn or, after a change of the owner, until the new one requests the step."""
 
     def inherit(self, before: SnapshotWriter) -> None:
-        """Takes over the objects of the base step from an earlier placement on this PNode, which other hosts may still read."""
+        """Takes over an earlier placement's snapshots that others may read: of the step that this one starts from, and for audits."""
         self._kept[self._committed] |= before._kept.get(self._committed, set())
         for step, states in before._kept.items():
             if before._settled <= step < self._committed:
@@ -136,7 +136,7 @@ class SnapshotWriter:
         self._discard()
 
     def _discard(self) -> None:
-        """Deletes all snapshots but the newest checkpoint or base, the newest peer snapshot, unfinished ones, and what auditors need."""
+        """Deletes all snapshots but the newest checkpoint (or the loaded one), the newest peer snapshot, unfinished and audited ones."""
         newest = min(max(self._committed, self._peer_snapshot_step), self._settled)
         before = self.objects()
         self._kept = {
@@ -151,7 +151,7 @@ class SnapshotWriter:
         return {sha for shas in self._kept.values() for sha in shas}
 
     def _delete_since(self, before: Collection[Sha256]) -> None:
-        """Deletes the objects that are no longer kept. ``before`` are the hashes that were kept until now."""
+        """Deletes the snapshot objects that are no longer needed from the home. ``before`` are the hashes that were kept until now."""
         # An object that is being written has no name yet and could be deleted: leave this to the next call.
         if not self._keeps:
             self._host.out.append(Discard(session=self._host.session, keep=tuple(sorted(self.objects()))))
@@ -210,7 +210,7 @@ class SnapshotWriter:
             self._copy(step, vnodes)
 
     async def wait_for_copies(self, vnodes: Collection[VNodeId]) -> None:
-        """Waits until an optimizer step may change these states."""
+        """Waits until pending snapshots have copied these states, or queued the copy, so that an optimizer step may change them."""
         while self.hold_back(vnodes):
             await Asked(self._waiting_updates.append)
 
@@ -235,7 +235,7 @@ class SnapshotWriter:
         return False
 
     def _copy(self, step: int, vnodes: list[VNodeId]) -> None:
-        """Copy some of the states now, the rest when those have been written."""
+        """Copies these states for the snapshot of ``step``: up to ``copies_bytes`` now, the rest when the earlier copies are written."""
         self._plans[step].waiting.difference_update(vnodes)
         now, size = 0, 0
         if not self._copying:
@@ -248,7 +248,7 @@ class SnapshotWriter:
         self._defer(step, [*self._deferred.get(step, ()), *vnodes[now:]])
 
     def _defer(self, step: int, vnodes: list[VNodeId]) -> None:
-        """Sets the VNodes of a step whose copies are deferred."""
+        """Sets the VNodes whose copies for the snapshot of ``step`` wait until the earlier copies are written."""
         if vnodes:
             self._deferred[step] = vnodes
         else:
@@ -269,7 +269,7 @@ class SnapshotWriter:
             host.out.append(Keep(id=keep, session=host.session, handle=copy))
 
     def _written(self, step: int) -> None:
-        """Accounts for a copy that has been released, and starts the deferred copies when none is left."""
+        """Counts a snapshot's copy of a state as written or failed, and starts the deferred copies when none is left in memory."""
         self._copying[step] -= 1
         if self._copying[step] == 0:
             del self._copying[step]
@@ -347,7 +347,7 @@ class SnapshotWriter:
             host.out.extend(Send(peer=host.owner, message=each) for each in stored.values())
 
     def _is_storing(self, step: int) -> bool:
-        """Whether more states of this step are to be stored."""
+        """Whether the snapshot of ``step`` still has states to copy, write or upload."""
         ahead = bool(self._plans[step].waiting) or step in self._deferred or step in self._copying
         return ahead or any(state_object.step == step for state_object in (*self._uploads.values(), *self._unsent))
 

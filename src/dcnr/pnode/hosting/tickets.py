@@ -92,7 +92,7 @@ class Hosts(dict[SessionId, Host]):
         return host if instance is None or host.instance == instance else None
 
     def skip(self, gap_s: float) -> None:
-        """Discounts a period in which this whole process was suspended."""
+        """Postpones the expiry of temporary hosts and audit files by ``gap_s`` seconds, for which this process was suspended."""
         self.expiry = {session: Instant(at + gap_s) for session, at in self.expiry.items()}
 
     def free_bytes(self) -> int:
@@ -275,7 +275,7 @@ class Hosts(dict[SessionId, Host]):
             host.adopt(message)
 
     def void(self, orchestrators: Collection[str]) -> None:
-        """Lifts the fences and drops the hosts of all orchestrators but those with these keys, which remain in the charter."""
+        """Forgets the epochs and drops the hosts of orchestrators that have left the charter. ``orchestrators`` are the remaining keys."""
         for session in dict.fromkeys((*self._fence.void(orchestrators), *self._authority.void(orchestrators))):
             self._replicas_held.pop(session, None)
             if (host := self.get(session)) is not None:
@@ -328,7 +328,7 @@ class Hosts(dict[SessionId, Host]):
             self.drop(host)
 
     def used(self, host: Host) -> None:
-        """Postpones the expiry of a temporary host. Frames count as use, because a middle stage receives nothing else."""
+        """Postpones the expiry of an inference or audit host. Incoming tensors count as use, because a middle stage gets nothing else."""
         if host.temporary:
             self.expiry[host.session] = Instant(self.now + host.tickets.time_to_live_s)
 

@@ -68,7 +68,7 @@ class LocalReplicas:
 
     @property
     def compute(self) -> bool:
-        """Whether training leaves the processor to a serving process."""
+        """Whether this PNode has an inference replica that has not failed, whose process may slow down its training tasks."""
         return any(not model.failed for model in self._models.values())
 
     def weights(self) -> set[Sha256]:
@@ -103,7 +103,7 @@ class LocalReplicas:
         )
 
     def activity(self) -> tuple[m.ServingState, ...]:
-        """The replicas' states for the volunteer's display, with a fixed speed, so that it does not report every change of that."""
+        """Returns the replicas' states for the volunteer's display, with the speed measured at their start, so that it does not flicker."""
         speeds = (model.tokens_per_s for model in self._models.values())
         return tuple(replace(state, tokens_per_s=speed) for state, speed in zip(self.states(), speeds, strict=True))
 

@@ -39,7 +39,7 @@ class InputFetcher:
         self._fed: dict[int, m.Feed] = {}
         """``Feed`` requests, by transfer id, whose tensors are being fetched from an audited PNode."""
         self.last_opened = (0, 0)
-        """The last opened (step, microbatch). A new owner continues after the last one of all hosts."""
+        """The newest (step, microbatch) that the owner has started at this stage. A new owner continues after the newest of all hosts."""
 
     def open(self, message: m.OpenMicrobatch) -> None:
         """Opens a microbatch at a stage with model inputs or a loss, and fetches its examples. Repeated messages are answered again."""
@@ -134,6 +134,6 @@ class InputFetcher:
         host.fail(host.segments[min(host.segments)].vnodes[0], *key, "data", reason)
 
     def adopted(self) -> None:
-        """Forgets the microbatches that have no examples yet, because the new owner will open them again."""
+        """Forgets the microbatches whose examples have not arrived, because the session's new owner will start them again."""
         self._open -= {*self._rows.values(), *self._unread}
         self._rows, self._unread = {}, set()

@@ -32,7 +32,7 @@ class OptimizerStep:
         self._anomalies = anomalies
         self._updated = updated
         self._finished: dict[int, set[int]] = {}
-        """Segments that have finished all microbatches, by step."""
+        """By step, the stage's segments that have finished all microbatches. A VNode's optimizer step waits for all that use it."""
         self._summarised: dict[int, set[VNodeId]] = {}
         self.scales: dict[int, float] = {}
         """Clipping factors by step, since the newest committed checkpoint."""

@@ -25,7 +25,7 @@ class _UnackedFrame:
     peer: PeerId
     frame: m.TensorFrame
     again_at: Instant | None = None
-    """When to repeat the frame after ``NO_TICKET``, because the ticket may be on its way."""
+    """Time at which to resend a tensor whose receiver had no ticket for the session (``NO_TICKET``), which may be on its way."""
     pause_s: float = 0.1
 
 
@@ -37,18 +37,18 @@ class Outbox:
         self._microbatches = host.recipe.microbatches
         self._pending: dict[tuple[PeerId, FrameKey], _UnackedFrame] = {}
         self._targets: Counter[Handle] = Counter()
-        """Number of receivers that have not acknowledged each tensor."""
+        """Per sent tensor, the number of receivers (a host and its twin) that have yet to acknowledge it. At 0 it is freed."""
         self._twins = {twin.peer: twin.twin for twin in host.tickets.twins}
         self._moved: dict[PeerId, PeerId] = {}
-        """Lost hosts, and the twins that have taken their places."""
+        """For each lost PNode, its twin (redundant host) that has taken over its stage and now gets its tensors."""
         self._held_back = host.tickets.held_back
         self._newest = 0
-        """Index of the newest microbatch that a twin has held back, counted across steps."""
+        """Index, across steps, of the newest microbatch whose outputs this PNode keeps unsent as a twin (a stage's standby host)."""
 
     def send(
         self, peer: PeerId, edge: int, direction: Direction, step: int, microbatch: int, tensor: TensorRef
     ) -> None:
-        """Send a tensor, and take over the reference to it."""
+        """Sends an activation or gradient to another PNode and its twin, and takes over the reference to the tensor."""
         peer = self.successor(peer)
         targets = (peer, self._twins[peer]) if peer in self._twins else (peer,)
         self._targets[tensor.handle] = len(targets)
@@ -85,7 +85,7 @@ class Outbox:
             self._send(pending)
 
     def _forget_old(self, number: int) -> None:
-        """Drops held-back frames that have left the window. Those microbatches are done everywhere, so nobody will need them."""
+        """Drops the outputs that a twin (standby host) keeps for failover, once their microbatches are done on all stages."""
         self._newest = max(self._newest, number)
         oldest = self._newest - self._host.tickets.window
         for key in [key for key, p in self._pending.items() if self._number(p.frame) <= oldest]:
@@ -117,7 +117,7 @@ class Outbox:
                 self._send(pending)
 
     def waits_for(self) -> set[PeerId]:
-        """Returns the peers that owe an acknowledgment."""
+        """Returns the peers that have yet to acknowledge a tensor from this stage, and to which a connection is therefore needed."""
         return set() if self._held_back else {pending.peer for pending in self._pending.values()}
 
     def answered(self, now: Instant, peer: PeerId, ack: m.FrameAck) -> None:

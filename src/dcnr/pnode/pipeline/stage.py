@@ -78,7 +78,7 @@ class StageScheduler:
         self._comparisons = comparisons
         self._microbatches: dict[tuple[int, int], InFlightMicrobatch] = {}
         self._forwards: dict[tuple[int, int], int] = {}
-        """Number of finished microbatches by (step, segment), for segments without a backward pass."""
+        """Number of finished forward passes by (step, segment), which shows when a segment without a backward pass has ended a step."""
         self._next_backward: dict[int, tuple[int, int]] = {}
         self._seen: dict[FrameKey, str | None] = {}
         self._begins_with_updates = host.tickets.batched and begins_with_updates(
@@ -117,7 +117,7 @@ class StageScheduler:
         self._run(step, microbatch)
 
     def status(self, frame: m.TensorFrame) -> tuple[FrameStatus, str]:
-        """Decides the acknowledgment of a frame from its header. ``ACCEPTED`` = it is needed and fits into memory."""
+        """Decides from its header how to answer an incoming activation or gradient. ``ACCEPTED`` = it is needed and fits into memory."""
         host, forward = self._host, frame.direction is Direction.FORWARD
         segment = (host.enters if forward else host.leaves).get(frame.edge)
         if segment is None or segment.index not in host.segments:
@@ -151,7 +151,7 @@ class StageScheduler:
         return (frame.edge, frame.direction, frame.step, frame.microbatch)
 
     def _forgotten_before(self) -> int:
-        """Returns the step before which all frames have been consumed, and are no longer tracked."""
+        """Returns the step before which all incoming tensors have been consumed, so that any that arrives now is a duplicate."""
         return self._host.reports.newest_step - self._host.tickets.window - 1
 
     def sender(self, frame: m.TensorFrame) -> PeerId:
@@ -160,7 +160,7 @@ class StageScheduler:
         return self._outbox.successor(PeerId(other.host))
 
     def diverges(self, frame: m.TensorFrame) -> bool:
-        """Whether a frame with the same key but other bytes has arrived."""
+        """Whether an activation or gradient has arrived before for the same edge and microbatch, but with other bytes."""
         known = self._seen.get(self._key(frame))
         return known is not None and frame.tensor.digest is not None and known != frame.tensor.digest
 
@@ -377,7 +377,7 @@ class StageScheduler:
             self._seen = {key: digest for key, digest in self._seen.items() if key[2] >= old}
 
     def _opens_late(self, step: int, segment: Segment) -> bool:
-        """Whether ``Done`` may be batched with the step's last report: the microbatches that it admits must wait for clipping anyway."""
+        """Whether a microbatch's ``Done`` report may be delayed: what the owner would start next must wait for the clipping factor."""
         return bool(segment.gradient_vnodes) and self._begins_with_updates and (step + 1, 0) in self._microbatches
 
     def clear(self) -> list[Handle]:
