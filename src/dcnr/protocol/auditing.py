@@ -11,7 +11,7 @@ from dcnr.protocol.frames import Direction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt(Message):
-    """A host's signed :class:`~dcnr.trust.receipts.Account` of one step. Repeated to a new owner until the step is settled."""
+    """A host's signed hashes of one step's inputs and results, sent to the owner. Repeated to a new owner until :class:`Settled`."""
 
     session: SessionId
     instance: Instance
@@ -42,7 +42,7 @@ class Unusual(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeptTensor(Message):
-    """A tensor that another PNode has received and kept."""
+    """Reference to an activation or gradient that a host has received and retains, so that an auditor can fetch it."""
 
     edge: int
     direction: Direction
@@ -61,7 +61,7 @@ class Feed(Message):
     microbatch: int
     tensors: tuple[KeptTensor, ...]
     keeper: PeerId
-    """The audited PNode."""
+    """The audited PNode, which has retained the tensors that it received, and from which the auditor fetches them."""
     addresses: tuple[str, ...]
     token: str
 
@@ -79,14 +79,14 @@ class Compare(Message):
     microbatch: int
     tensors: tuple[KeptTensor, ...]
     keeper: PeerId
-    """The PNode that has received and kept ``tensors``."""
+    """The PNode that has received and retained the audited PNode's output tensors, and from which the auditor fetches them."""
     addresses: tuple[str, ...]
     token: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deviation(Message):
-    """How far a tensor is from the one that an auditor has computed."""
+    """How far a tensor of the audited PNode is from the one that an auditor of another numeric class has computed."""
 
     error: float
     """Norm of the difference, relative to the norm of the auditor's tensor."""
@@ -96,7 +96,7 @@ class Deviation(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compared(Message):
-    """The answer to :class:`Compare`, in the order of its tensors."""
+    """An auditor's answer to :class:`Compare`: how far each tensor of the audited PNode is from its own, in the same order."""
 
     session: SessionId
     instance: Instance
@@ -116,7 +116,7 @@ class Quarantined(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditTally(Message):
-    """Counts of a PNode's settled and audited work in a session."""
+    """Numbers of one PNode's steps and audit intervals (ranges of steps) of a session in the ledger: all, and the audited ones."""
 
     peer: PeerId
     steps: int
@@ -127,7 +127,7 @@ class AuditTally(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unaudited(Message):
-    """Number of a session's steps, over all PNodes, that were drawn but not audited because of one :data:`dcnr.trust.verdict.OBSTACLES`."""
+    """Number of a session's steps, over all PNodes, that were selected for an audit but not audited, for the reason ``obstacle``."""
 
     obstacle: str
     steps: int
@@ -143,7 +143,7 @@ class Fault(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListCredit(Message):
-    """Asks for the credit of all PNodes, and with ``entries`` also for the signed entries from which it follows."""
+    """Asks for each PNode's credit (FLOPs of accepted work), and with ``entries`` also for the signed ledger entries behind it."""
 
     entries: bool
 
@@ -152,7 +152,7 @@ class ListCredit(Message):
 class Credit(Message):
     peer: PeerId
     flops: float
-    """The PNode's validated work in floating-point operations."""
+    """FLOPs of all the PNode's work in the ledger, audited or not, except what failed an audit or was withheld."""
     passed: int
     """Number of consecutive audits that the PNode has passed."""
     quarantines: int
@@ -162,7 +162,7 @@ class Credit(Message):
 class CreditList(Message):
     community: str
     credits: tuple[Credit, ...]
-    """Credit per PNode, most work first."""
+    """Accepted work and audit history of each PNode, most work first."""
     charters: tuple[bytes, ...] = ()
     """The community's charters, which name the orchestrators that may sign ledger entries."""
     entries: tuple[bytes, ...] = ()

@@ -130,7 +130,7 @@ class CommunityNews(Message):
     operator: str = ""
     """Key of the operator who certifies the PNode that gets this message; '' = it is untrusted."""
     operator_known: bool = False
-    """Whether ``operator`` is valid: the orchestrator has already read the certificates from the store."""
+    """Whether the orchestrator knows yet if the PNode is trusted: ``operator`` is valid only after it has read the certificates."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -48,7 +48,7 @@ class Weights(Message):
     version: str
     """Version hash of the weights: it covers the step and their values."""
     before: str
-    """Version to which the delta applies; empty = the shards have the complete weights."""
+    """Version hash of the weights to which this delta applies; empty = the shards have the complete weights."""
     slices: tuple[Slice, ...]
 
     @property
@@ -63,16 +63,16 @@ class Work(Message):
     session: SessionId
     epoch: Epoch
     number: int
-    """Sequence number within the epoch. A message with a lower one than the newest is ignored."""
+    """Sequence number of the assignment under this owner's epoch. The contributor ignores one that is lower than the newest."""
     step: int
     version: str
     """Version hash of the weights with which the microbatches are computed."""
     weights: tuple[Weights, ...]
     """Updates that bring the PNode to the newest weights, in order: from its version, or from complete weights. Empty if it has them."""
     sum: int
-    """Number of the sum in which gradients accumulate, from 1 in each step. Sums with lower numbers are closed."""
+    """Number of the gradient sum into which the contributor accumulates, from 1 in each step. Sums with lower numbers are closed."""
     compute: Ranges
-    """Microbatches that this sum is to contain, in order, finished ones included. Others are not added, even if they are running."""
+    """Microbatches that the contributor is to add to its open sum, in order, finished ones included. No other is added, even if running."""
     repeat: Ranges
     """Backup copies of a straggler's microbatches, computed last. Each gradient is kept apart until ``compute`` lists it."""
     deliver: tuple[int, ...]
@@ -119,9 +119,9 @@ class StepContribution(Message):
 
     step: int
     number: int
-    """Number of the step's newest :class:`Work`: no microbatch outside that will be added. 0 = none has come in this epoch."""
+    """Sequence number of the contributor's newest :class:`Work` for the step; it adds no microbatch outside that. 0 = none in this epoch."""
     computed: tuple[Computed, ...]
-    """Microbatches finished since the last report; all of the step's after each :class:`Contribute` and each :class:`Work` for it."""
+    """The contributor's finished microbatches since its last report; all of the step's after a ``Contribute`` or a ``Work`` for it."""
     sums: tuple[Sum, ...]
     """All gradient sums of the step that are still needed."""
 
@@ -133,7 +133,7 @@ class Contribution(Message):
     session: SessionId
     epoch: Epoch
     instance: Instance
-    """Instance of the newest :class:`Contribute` that the PNode has received."""
+    """Placement (its log index) named by the newest :class:`Contribute` that the contributor has received."""
     number: int
     """Number of the newest :class:`Work` that the PNode has received; 0 = none has come in this epoch."""
     version: str
@@ -156,12 +156,12 @@ class Gather(Message):
     epoch: Epoch
     instance: Instance
     step: int
-    """Step to apply. For the placement's base step, nothing is updated and the weights are only published."""
+    """Step whose update the updater is to apply. For the step from which the placement starts, it only publishes the weights."""
     summands: tuple[Summand, ...]
     slices: int
     """Number of shards of each gradient sum and of the published weights."""
     complete: bool
-    """Whether to publish complete weights besides the delta. For a finished step, this is only answered if the step is the newest."""
+    """Whether the updater publishes complete weights besides the delta. For a finished step, it only answers if that is the newest."""
     loss: float = 0.0
     """Loss of the step. A new owner gets it back with :class:`Published`."""
 
@@ -196,7 +196,7 @@ class ContributorState(Message):
 
     session: SessionId
     state: str
-    """The PNode's activity in words, or why it is idle."""
+    """What the PNode does in the data-parallel session, or why it is idle, as text for users."""
     computes: bool
     """Whether the PNode computes microbatches."""
     second_updater: str = ""

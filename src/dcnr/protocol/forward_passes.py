@@ -37,8 +37,8 @@ class Validated(Message):
 class Forward(Message):
     """Runs a forward pass on one batch of explicit tensors: a stream of :class:`Forwarded`.
 
-    ``target`` is a session, or a model: then its newest session with a commit, else its newest session, else the initial weights of seed 0.
-    Further batches of a request must name the checkpoint of the first response.
+    ``target`` is a session, a release, or a model: its newest session with a commit, else its newest one, else the initial weights of seed
+    0. Further batches of a request must name the checkpoint of the first response.
     """
 
     target: str
@@ -68,7 +68,7 @@ class Forwarded(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Generate(Message):
-    """Generates text without a KV cache: a stream of :class:`Generated`. ``target``: a session, or a model's newest one with a commit."""
+    """Generates text without a KV cache, as a :class:`Generated` stream. ``target``: a session, a release, or a model's newest trained one."""
 
     target: str
     prompt: tuple[int, ...]

@@ -33,7 +33,7 @@ class TensorFrame(Message):
 
     session: SessionId
     edge: int
-    """Index in the model's edges; negative = a result of a serving session (see ``Tickets.results``)."""
+    """Index of the tensor's edge in the model; negative = a model output that goes to the orchestrator (``Tickets.results``)."""
     direction: Direction
     step: int
     microbatch: int

@@ -14,7 +14,7 @@ class AgedRecord(Message):
 
     record: Signed
     age_s: int
-    """Seconds since the peer signed it. Everybody who passes it on rounds up, so that a record never gets younger."""
+    """Seconds since the peer signed its record. Everybody who passes it on rounds up, so that a record never gets younger."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,19 +43,19 @@ class PeerVersion(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerVersions(Message):
-    """Confirms the receiver's own record, or answers :class:`CompareViews`."""
+    """Versions of the peer records that an orchestrator has. Acknowledges the receiver's own record, or answers :class:`CompareViews`."""
 
     versions: tuple[PeerVersion, ...]
     view: str = ""
     """Id of the membership view of the sender's incarnation; '' = this is no answer to :class:`CompareViews`."""
     after: int = 0
     until: int = 0
-    """Number of the last change in ``versions``, which has all changes after number ``after``."""
+    """Number of the last change of the sender's membership view in this message, which has all changes after number ``after``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompareViews(Message):
-    """Asks another orchestrator for the changes of its view since the last answer. Repeated until there is an answer."""
+    """Asks another orchestrator how its membership view has changed since its last answer. Repeated until there is an answer."""
 
     view: str
     after: int
@@ -77,8 +77,8 @@ class FindPeers(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Probe(Message):
-    """Asks whether ``peer`` is alive, or without one the receiver itself. That answers a suspicion (``sequence`` above 0) with a record of
-    a higher sequence, and other probes with :class:`ProbeAnswer`."""
+    """Liveness probe of ``peer``, or without one of the receiver. The probed peer refutes a suspicion (``sequence`` above 0) with a record
+    of a higher sequence, and answers other probes with :class:`ProbeAnswer`."""
 
     peer: PeerId = PeerId("")
     boot: int = 0

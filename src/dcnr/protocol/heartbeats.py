@@ -19,7 +19,7 @@ class Progress(Message):
     task_age_s: float
     """Age of the running task, 0 when idle."""
     task_usual_s: float
-    """Duration of the slowest finished task of that kind; 0 = none yet."""
+    """Longest time that a task of the running task's kind has taken on this PNode, to detect hangs; 0 = none has finished yet."""
     owner: PeerId = PeerId("")
     """The orchestrator that commands the session."""
     reserved_bytes: int = 0
@@ -58,13 +58,13 @@ class LineSpeed(Message):
     """Measured latency and bandwidth of the connection to a peer."""
 
     peer: PeerId
-    """The other end; '' = the total over all PNodes to which objects were sent."""
+    """The peer at the other end of the measured connection; '' = the total over all PNodes to which objects were sent."""
     round_trip_s: float
     """Shortest round-trip time so far."""
     bytes_per_s: float
     """Bandwidth toward the peer; 0 = nothing large was sent yet."""
     saturated: bool = False
-    """Whether bytes queued up at about this speed. Otherwise the connection may be much faster."""
+    """Whether sending was limited by the connection, so that the measured bandwidth is its capacity. Otherwise it may be much faster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +97,7 @@ class EndedSession(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unneeded(Message):
-    """The part of an :class:`Inventory` that no running session needs. Only sent as its answer, so older PNodes never get it."""
+    """Tells a PNode which files of its :class:`Inventory` no running session needs. Only an answer, so older PNodes never get it."""
 
     ended: tuple[EndedSession, ...]
     dormant: tuple[SessionId, ...]
@@ -115,7 +115,7 @@ class Heartbeat(Message):
     unreachable: tuple[PeerId, ...] = ()
     """PNodes for which frames wait, and to which there has been no link for ``link_grace_s``."""
     reasons: tuple[str, ...] = ()
-    """The reason for each entry of ``unreachable``."""
+    """Why this PNode cannot connect to each PNode in ``unreachable``."""
     stopped: bool = False
     """Whether the PNode is paused by its volunteer and has dropped the VNodes that could not move elsewhere."""
     servings: tuple[ServingState, ...] = ()
@@ -125,7 +125,7 @@ class Heartbeat(Message):
     paused: bool = False
     """Whether the volunteer has paused the PNode, which implies ``leaving``."""
     continuation: tuple[Signed, ...] = ()
-    """The lineage statement from ``Orchestrators``, passed on: on a new link, when it changes, and periodically."""
+    """An orchestrator's statement that a mirror has replaced its store. The PNode passes it on: on new links, changes, and periodically."""
     restart: tuple[WorkerRestart, ...] = ()
     """The newest restart of a worker process, repeated for a while."""
     inventory: tuple[Inventory, ...] = ()

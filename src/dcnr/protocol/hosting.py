@@ -26,12 +26,12 @@ class Tickets(Message):
     epoch: Epoch
     owner: PeerId
     instance: Instance
-    """Index of the ``Place`` or ``Rollback`` entry; 0 for serving."""
+    """Fencing token of the placement: the index of its ``Place``, ``Rollback`` or ``Move`` log entry; 0 for a read-only placement."""
     network: NetworkId
     definition: bytes
     """Canonical JSON of the model."""
     record: bytes
-    """Canonical JSON of the session's record (for serving: of the session that was trained)."""
+    """Canonical JSON of the session's record; for a read-only placement, of the session that has trained the weights."""
     placement: tuple[Location, ...]
     """All VNodes of the placement in the file's order, not only this host's."""
     neighbours: tuple[Neighbour, ...]
@@ -44,7 +44,7 @@ class Tickets(Message):
     trained: SessionId = SessionId("")
     """The training session whose checkpoint is served, or whose steps an audit recomputes."""
     results: tuple[OutputRef, ...] = ()
-    """Outputs that a serving session sends to the owner, as ``TensorFrame`` with ``edge = -1 - position``."""
+    """Model outputs that the hosts of a read-only placement send to the orchestrator, as ``TensorFrame`` with ``edge = -1 - position``."""
     rows: int = 1
     """Examples per microbatch."""
     time_to_live_s: float = 0.0
@@ -53,13 +53,13 @@ class Tickets(Message):
     authority: tuple[Signed, ...] = ()
     """Proof of ownership in a community: the signed header of the epoch's ``Acquire`` entry. Other commands carry it too."""
     receipts: bool = False
-    """Whether the host signs a receipt for every step, and keeps the received tensors until the step is settled."""
+    """Whether the host signs a receipt for every step, and retains the tensors that it receives for audits, until ``Settled``."""
     twins: tuple[Twin, ...] = ()
     """Twins of other hosts: each gets a copy of the tensors for its host."""
     held_back: bool = False
     """Whether this PNode is a twin, which sends no tensors until :class:`Replaced`."""
     compared: bool = False
-    """Whether this is an audit by another numeric class, which keeps its output tensors for ``Compare``."""
+    """Whether the PNode audits a host of another numeric class, and so keeps its own output tensors for ``Compare``."""
     batched: bool = False
     """Whether the owner accepts ``ReportBatch``. A ``Done`` may then come late: the owner infers it from the upstream segments."""
     contributed: bool = False
@@ -93,7 +93,7 @@ class Loaded(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withdraw(Message):
-    """Orders a host to release every instance of the session that is older than ``before``. The host keeps its fence."""
+    """Orders a host to release the session's placements that are older than ``before``. It goes on refusing older epochs."""
 
     session: SessionId
     epoch: Epoch
@@ -122,8 +122,8 @@ class TaskFailed(Message):
     """Reports that a VNode could not compute or read its inputs. If the VNode is unknown, ``vnode`` is the segment's first.
 
     ``cause`` is ``compute``, ``member`` (a group machine is lost), ``hang`` (the worker process hung), ``data`` (examples could not be
-    read), ``state`` (a state object is unreadable or damaged), ``ticket`` (in a serving session: a receiver has dropped its ticket) or
-    ``divergence`` (same frame key, other digest; ``reason`` names both senders).
+    read), ``state`` (a state object is unreadable or damaged), ``inputs`` (an auditor did not get its tensors), ``ticket`` (a receiver in a
+    read-only placement has dropped its ticket) or ``divergence`` (same frame key, other digest; ``reason`` names both senders).
     """
 
     session: SessionId
@@ -176,7 +176,7 @@ class Adopted(Message):
     open_microbatches: tuple[tuple[int, int], ...] = ()
     """The newest (step, microbatch) that was opened here, if there is one. All before it were opened too."""
     snapshot_at: int = 0
-    """Step of a planned or stored snapshot without an answer; 0 = none."""
+    """Step of a snapshot that the host has planned or uploaded, and whose outcome no owner has told it yet; 0 = none."""
     kept_from: int = 0
     scales: tuple[tuple[int, float], ...] = ()
-    """(step, clipping factor) since the newest commit."""
+    """(step, gradient clipping factor) pairs that the host knows since the newest checkpoint, which the new owner lacks."""

@@ -152,7 +152,7 @@ class Replica(Message):
     serving_class: str
     """Replicas of the same serving class generate identical tokens."""
     state: str
-    """Status of the replica. This field and the next four are those of :class:`~dcnr.protocol.heartbeats.ServingState`."""
+    """Status of the replica, such as ``loading`` or ``ready``. This and the next four fields are copied from its ``ServingState``."""
     progress: float
     tokens_per_s: float
     open: int
@@ -183,7 +183,7 @@ class Replicas(Message):
     definition: bytes
     """Canonical JSON of the model. Empty, as is ``description``, if the weights are those of the previous message."""
     description: bytes
-    """The :class:`~dcnr.session.release.Release` with these weights, or with which their session began; empty without one."""
+    """The serialized release that has the served weights, or from which their session was initialized; empty without one."""
     replicas: tuple[Replica, ...]
     reason: str = ""
     """Why there is no replica, and what is being done about it."""

@@ -4,8 +4,8 @@ The codec maps each class to the proto message of the same name, field by field,
 sequences are tuples; bytes that grow with a model (definitions, records) are JSON. In names, "network" means a model.
 
 Fencing: a *command* of an orchestrator carries ``(session, epoch)``, and a host refuses an epoch lower than the highest it has accepted. A
-*frame* between VNodes carries the instances of both ends. A serving session (``serve-<nonce>``) and an audit (``audit-<nonce>``) have no
-log: their epoch and instances are 0, and the nonce in the name is the fence.
+*frame* between VNodes carries the instances of both ends. A read-only placement (``serve-<nonce>``) and an audit (``audit-<nonce>``) have
+no log: their epoch is 0, and the nonce in the name is the fence. Instances are 0 in the former, and the audited ones in the latter.
 """
 
 # ruff: noqa: F403

@@ -25,7 +25,7 @@ class OpenMicrobatch(Message):
     done_step: int = 0
     """Newest step that is done at all hosts. Reports up to it need not be repeated."""
     accepted_silently: bool = False
-    """Whether the host answers only to refuse. PNodes that do not know this field always answer."""
+    """Whether the host omits the acknowledgment of this microbatch, and answers only to refuse it. Older PNodes always answer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +97,7 @@ class StepSummaries(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepClose(Message):
-    """The gradient clipping factor of a step. It is deterministic, so a new owner sends the same one."""
+    """Tells hosts a step's gradient clipping factor, so that they can update. It is deterministic, so a new owner sends the same one."""
 
     session: SessionId
     epoch: Epoch

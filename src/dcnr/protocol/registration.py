@@ -79,7 +79,7 @@ class Orchestrators(Message):
 
     addresses: tuple[str, ...]
     continuation: tuple[Signed, ...] = ()
-    """Lineage statement (:mod:`dcnr.session.lineage`), if the store was continued from a mirror. Unsigned without a community."""
+    """Statement that a mirror has replaced the lost store, if so (:mod:`dcnr.session.lineage`). Unsigned without a community."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,7 +20,7 @@ class CreateSession(Message):
     nonce: str
     """Idempotency key drawn by the client: the same request sent twice creates one session."""
     init_from: str = ""
-    """``SESSION[@STEP]``: a commit of another session with the initial weights; empty = init(seed)."""
+    """Source of the initial weights: a release, or a checkpoint as ``SESSION[@STEP]``; empty = they follow from the seed."""
     name: str = ""
     """Name of the session, accepted in place of its id."""
 
@@ -32,7 +32,7 @@ class SessionCreated(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionQuery(Message):
-    """Asks for the status of sessions. ``session`` is an id, a unique prefix of one, or empty for all (newest last)."""
+    """Asks for the status of sessions. ``session`` is a name, an id or a unique prefix of one, or empty for all (newest last)."""
 
     session: str = ""
 
@@ -55,7 +55,7 @@ class SessionInfo(Message):
     network_name: str
     dataset: DatasetId
     state: str
-    """starting, waiting, running, recovering, suspended, stopped, finished, failed."""
+    """Status of the session: starting, waiting, running, recovering, suspended, stopped, finished or failed."""
     reason: str
     step: int
     steps: int
@@ -191,7 +191,7 @@ class SessionFiles(Message):
     definition: bytes
     entries: tuple[bytes, ...]
     commits: tuple[CommitInfo, ...]
-    """Commits that are not dropped, ascending."""
+    """The session's checkpoints that still exist, by ascending step."""
     token: str
     """Access token for the session's objects."""
     rows_token: str

@@ -64,12 +64,12 @@ class Addition(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exchange(Message):
-    """All pending orders for a PNode. It replaces the previous message, so an order that it does not list is canceled."""
+    """All pending orders for a PNode to send, fetch or add shards. It replaces the previous message, so unlisted orders are canceled."""
 
     session: SessionId
     epoch: Epoch
     number: int
-    """Sequence number within the epoch. A message with a lower one than the newest is ignored."""
+    """Sequence number of this list of orders under the owner's epoch. The PNode ignores one that is lower than the newest."""
     send: tuple[Transfer, ...] = ()
     get: tuple[Transfer, ...] = ()
     add: tuple[Addition, ...] = ()
@@ -92,7 +92,7 @@ class Outcome(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exchanged(Message):
-    """Reports the outcomes of orders: when an order ends, and again for each :class:`Exchange` that still lists it."""
+    """A PNode's results of shard transfers and reductions: sent when one ends, and again for each :class:`Exchange` that still lists it."""
 
     session: SessionId
     epoch: Epoch

@@ -89,7 +89,7 @@ class Marked(Message):
     epoch: Epoch
     step: int
     keep: tuple[Sha256, ...] = ()
-    """States that this PNode must keep in its snapshot store."""
+    """Hashes of the VNode states that the receiving PNode must keep in its snapshot store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,4 +104,4 @@ class RecallStates(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recalling(Message):
     pnodes: int
-    """Number of PNodes that were asked."""
+    """Number of PNodes that the orchestrator has asked to upload the lost states again."""

@@ -52,7 +52,7 @@ class NodeInfo(Message):
     upload_source: str = ""
     """Origin of ``upload_bytes_per_s``: measured, limited or assumed."""
     computed_flops: float = 0.0
-    """The PNode's work on finished steps, as seen by this orchestrator since its start. It is not validated."""
+    """FLOPs that the PNode has spent on finished steps, as counted by this orchestrator since its start, regardless of audits."""
     idle: str = ""
     """Why unfinished sessions do not use the PNode, as far as that is known."""
 
@@ -80,7 +80,7 @@ class Draining(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetStatus(Message):
     mirrored: str = ""
-    """Part of the store (``community`` or ``work``) for whose mirroring the response waits briefly."""
+    """Part of the store (``community`` or ``work``) that the orchestrator briefly waits to be mirrored before it answers."""
     peer: PeerId = PeerId("")
     """The calling PNode, if it asks why it is not used."""
 

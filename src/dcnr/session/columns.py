@@ -26,7 +26,7 @@ RANGE = ".."
 Wanted = Mapping[str, str | Sequence[str]]
 """A user's choices, by input or target: the name of a column, or several that become one, as ``"a..d"`` and ``["a", "b"]``."""
 _NO_FEATURES = ("id", "index", "label", "class", "target", "y")
-"""Frequent names of columns that are no input."""
+"""Frequent names of columns that hold ids or targets, and so are unlikely to be a model's input."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,7 +140,7 @@ class AvailableColumns:
 
 
 def misfit(what: str, column: Column, dtype: str, shape: Sequence[int], has: str) -> str:
-    """The message for a column of another dtype or shape. ``what`` and ``has`` are those of :func:`missing`."""
+    """Error message for a column of the wrong dtype or shape. ``what``: the input or loss that reads it. ``has``: the columns' list."""
     # If only the dtype differs, as for the integers of a csv, which are int64, it can be converted.
     hint = ""
     if column.shape == tuple(shape):
@@ -232,7 +232,7 @@ def choose(
                 f"cost {cost.name!r} compares with column {column!r}, the only one that no input reads and that fits, because "
                 f"it names no target. --column {quote(f'{cost.target}=COLUMN')} chooses another"
             )
-    # Of a dataset, a missing column that was named is refused together with those of a wrong dtype or shape.
+    # For a stored dataset, a named column that is missing is refused later, with those of a wrong dtype or shape.
     absent = next((cost for cost in definition.costs if not data.stored and targets[cost.name] not in names), None)
     if absent is not None:
         dtype, shape = _needs(definition)[absent.name]
@@ -244,7 +244,7 @@ def choose(
 def _only(
     entry: InputSpec, unnamed: Sequence[InputSpec], free: Sequence[Column], has: str, data: AvailableColumns
 ) -> str:
-    """The only column in ``free`` that ``entry`` can mean. ``unnamed``: all inputs that look for one."""
+    """Infers the dataset column of a model input that names none: the only fitting one in ``free``. ``unnamed``: all such inputs."""
     what = f"{_place(entry.at)}input {entry.name!r}"
     fitting = _fitting(what, free, entry.dtype, entry.shape, has, data.convertible)
     rivals = [other.name for other in unnamed if (other.dtype, other.shape) == (entry.dtype, entry.shape)]
@@ -262,7 +262,7 @@ def _only(
 def _target(
     definition: Definition, costs: Sequence[CostSpec], free: Sequence[Column], has: str, data: AvailableColumns
 ) -> str:
-    """The only column in ``free`` that ``costs`` can mean, which name no target and so have a common one."""
+    """Infers the common target column of the losses that name none: the only fitting one in ``free``."""
     every = _needs(definition)
     needs = {cost.name: every[cost.name] for cost in costs}
     first = costs[0]
@@ -323,7 +323,7 @@ def _check_wanted(definition: Definition, names: Sequence[str], has: str, wanted
 
 
 def _pairs(definition: Definition, reads: Mapping[str, str], targets: Mapping[str, str]) -> Pairs:
-    """Returns the choices that differ from the definition. Raises :class:`UsageError` if one name would need two columns."""
+    """Returns the chosen dataset columns that differ from the model file's. Raises :class:`UsageError` if a name would need two."""
     changed = {i.name: reads[i.name] for i in definition.inputs if i.column != reads[i.name]}
     changed |= {cost.target: targets[cost.name] for cost in definition.costs if cost.target != targets[cost.name]}
     pairs = tuple(sorted(changed.items()))

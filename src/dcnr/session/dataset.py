@@ -135,7 +135,7 @@ class TokenizerRef:
     """``bpe:<requested size>``, ``bytes`` or ``file``."""
     sha256: Sha256
     vocab: int
-    """Size of the vocabulary: all tokens are smaller."""
+    """Size of the tokenizer's vocabulary: all token ids are smaller."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

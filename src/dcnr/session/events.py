@@ -79,7 +79,7 @@ class Corrected(SessionEvent):
     first: int
     reason: str
     unproven: int = 0
-    """First of the steps before ``first`` that are kept although the same PNode took part in them unaudited; 0 = there are none."""
+    """First unaudited step of the faulty PNode that is not recomputed, because it is before the rollback's target; 0 = none."""
     evidence: str = ""
     """Id of the evidence of the wrong result, for ``dcnr trust check``."""
 

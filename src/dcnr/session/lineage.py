@@ -13,14 +13,14 @@ from dcnr.session.record import Record
 IDENTITY_KEY = "store.json"
 """Key of the object with the format version and the id of a store."""
 SUPERSEDED = "lineage/superseded.json"
-"""Key of the marker that a store was continued elsewhere and must not be written again."""
+"""Key of the marker that a store was replaced by its mirror, and must not be written again."""
 STATEMENT = "continued store"
 """Domain separator of the signature under :meth:`Lineage.statement`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
-    """The ancestry of a store: ``stores`` has the ids of its predecessors, the oldest first, and its own id last."""
+    """The chain of stores in which each replaced a lost one, as its mirror. ``stores``: their ids, oldest first, this store's last."""
 
     stores: tuple[str, ...] = ()
     former: tuple[SessionId, ...] = ()
@@ -43,11 +43,11 @@ class Lineage:
         return replace(record, nonce=record.nonce + _nonce_suffix(self.stores[-1]))
 
     def owns(self, record: Record) -> bool:
-        """Whether a session is of this store. A late copy may have brought one of the store before it."""
+        """Whether a session was created in or renamed for this store. A late mirror copy may have brought one of the lost store."""
         return record.nonce.endswith(self.nonce(""))
 
     def former_ids(self, record: Record) -> list[SessionId]:
-        """The ids that a session had, or would have had, in the stores before this one."""
+        """The ids that a session had, or would have had, in the lost stores that this store has replaced as their mirror."""
         ids = []
         for store in reversed(self.stores[1:]):
             record = replace(record, nonce=record.nonce.removesuffix(_nonce_suffix(store)))
@@ -73,7 +73,7 @@ def stores_in(statement: bytes, community: str) -> tuple[str, ...]:
 
 
 def refusal(store: str, mirror: str) -> str:
-    """Returns the error message for a store that was continued elsewhere."""
+    """Returns the error message for a store that must not be written any more, because its mirror has replaced it."""
     other = mirror or "MIRROR"
     return (
         f"store {store} is not written any more, because it was continued from its mirror: use --store {other}. "

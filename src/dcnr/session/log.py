@@ -181,7 +181,7 @@ class Spot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Keeper:
-    """A PNode that holds a peer snapshot of a VNode at the base step, with its incarnation and addresses."""
+    """A PNode that holds a VNode's state in the peer snapshot from which a placement starts, with its incarnation and addresses."""
 
     peer: PeerId
     incarnation: Incarnation
@@ -243,11 +243,11 @@ class SessionState:
     window: int = 0
     base: Base = field(default_factory=Base)
     keepers: Mapping[VNodeId, tuple[Keeper, ...]] = field(default_factory=dict)
-    """Per VNode, the PNodes that hold its peer snapshot of the base; empty if the base is a committed checkpoint."""
+    """Per VNode, the PNodes that hold the peer snapshot from which the placement starts; empty if it starts from a checkpoint."""
     commits: tuple[Base, ...] = ()
     """Committed checkpoints that are neither dropped nor invalidated, by ascending step."""
     failures: tuple[tuple[int, str], ...] = ()
-    """(step, VNode) of task failures that led to a Rollback. The second one at a step appends Fail."""
+    """(step, VNode) of the compute failures after which the session was rolled back. A second one at the same step fails the session."""
     since: str = ""
     """Kind of the newest log entry other than ``Acquire``, which shows whether anything has happened since a placement. After wrong results
     it is :data:`CORRECTING` until the next placement."""
@@ -286,11 +286,11 @@ class SessionState:
         return {v: spot.peer for v, spot in self.placement.items()}
 
     def on_pnodes(self) -> bool:
-        """Whether the placement's base is a peer snapshot that is newer than every committed checkpoint."""
+        """Whether the placement starts from a peer snapshot that is newer than every checkpoint, and so exists only on PNodes."""
         return self.base.manifest is not None and self.base.step > self.newest().step
 
     def furthest(self) -> Base:
-        """Returns the newest committed checkpoint, or the placement's base (a peer snapshot) if that is newer."""
+        """Returns the newest checkpoint, or the peer snapshot from which the placement starts if that is newer."""
         return max(self.newest(), self.base, key=lambda base: base.step)
 
     def to_json(self) -> dict[str, Any]:
@@ -415,7 +415,7 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
 
 
 def _corrected(state: SessionState, after: int) -> SessionState:
-    """Discards the checkpoints and the base that are newer than step ``after``, because they may be wrong."""
+    """Discards the checkpoints and the placement's starting state if they are newer than step ``after``, because they may be wrong."""
     state = replace(state, commits=tuple(c for c in state.commits if c.step <= after), since=CORRECTING)
     return state if state.base.step <= after else replace(state, base=state.newest(), keepers={})
 
@@ -433,7 +433,7 @@ def _replaced(state: SessionState, lost: PeerId) -> SessionState:
 def placed(
     state: SessionState, *, index: LogIndex, placement: Mapping[VNodeId, Spot], window: int, base: Base
 ) -> SessionState:
-    """Returns the session state to embed in a ``Place``, ``Rollback`` or ``Move`` at ``index``, without keepers, as for a checkpoint."""
+    """Returns the session state to embed in the placement entry at log ``index``: a pipeline without twins, started from a checkpoint."""
     return replace(
         state,
         instance=Instance(index),

@@ -46,7 +46,7 @@ TYPES: Mapping[str, type] = {
 }
 """Type of each event field by name, which is the same in all events."""
 _TYPED_NAMES = {"model": "model_name", "network": "model_name", "release": "release_name"}
-"""Maps fields whose values programs rely on to the fields with the corresponding display names, which messages prefer."""
+"""Maps event fields that hold a model or release, as programs expect them, to the fields with display names, which messages prefer."""
 _FIELD = re.compile(r"\{(\w+)\}")
 _OPTIONAL = re.compile(r"\[([^\]]*)\]")
 _HASH = re.compile(r"[0-9a-f]{32,}")

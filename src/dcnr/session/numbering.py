@@ -68,7 +68,7 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
     names = {read.name: read.column for read in before}
     remarks: dict[str, None] = {}
     for read in _reads(definition, columns):
-        # In front of what reads a column, a VNode without parameters may be new.
+        # Match by name too, because a new VNode without parameters may have changed the place at which the column enters.
         column = places.get(read.place) or names.get(read.name)
         now = manifest.labels_in(read.column)
         then = learned.manifest.labels_in(column) if learned.manifest is not None and column is not None else {}
@@ -96,7 +96,7 @@ def check_numbers(learned: Learned, definition: Definition, columns: Pairs, mani
 
 
 def _unknown(part: str, now: Labels | None, then: Labels | None) -> str:
-    """Returns why the class numbers of a column, or of a ``part`` of one, cannot be compared, or ''. ``None`` = it has no labels."""
+    """Returns why the class numbers of a column (or ``part``) cannot be compared with the trained ones, or ''. ``None`` = no labels."""
     given = now or then or ()
     if (now is not None and then is not None) or given == tuple(map(str, range(len(given)))):
         return ""

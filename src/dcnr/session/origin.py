@@ -13,7 +13,7 @@ from typing import Any
 from dcnr.ids import Sha256
 
 BLOCK_BYTES = 1 << 20
-"""Size of a block of new datasets: little to read for some rows, and few hashes for a manifest."""
+"""Size of the hashed blocks of a newly added remote table: little to read for some rows, and few hashes for a manifest."""
 BLOCK_BYTES_MOST = 16 << 20
 URI_CHARACTERS = 2000
 SERVERS_MOST = 16

@@ -63,7 +63,7 @@ class Schedule:
     min_lr: float = 0.0
     """The learning rate after the last step; unused by ``constant``, which stays at the peak."""
     decay_share: float = 0.2
-    """For ``wsd``: share of all steps at the end in which the rate decays."""
+    """Share of all steps, at the end, in which the learning rate of the ``wsd`` schedule decays."""
 
 
 def AdamW(
@@ -191,7 +191,7 @@ class RecipeOptions:
         "Compute weight gradients per step (in pipeline bubbles) or per microbatch (less memory).",
         before="microbatch",
     )
-    """``step`` computes weight gradients apart from the backward pass, by the end of the step. The two choices differ in bits."""
+    """When weight gradients are computed: per ``microbatch``, or deferred until the end of the ``step``. The two differ in bits."""
     redundancy: int = option(
         1, PARALLELISM, "PNodes per pipeline stage; 2 must agree. Only in a community.", before=1, min=1, max=2
     )
@@ -319,7 +319,7 @@ class Recipe(RecipeOptions):
 
     @property
     def newest_rate(self) -> float:
-        """The highest learning rate of the schedule, or that of the steps which were added last."""
+        """The learning rate to display: the peak of the schedule or, if the session was extended, that of the steps added last."""
         return self.extensions[-1][1] if self.extensions else self.optimizer.lr
 
     def extended(self, steps: int, learning_rate: float) -> Recipe:
@@ -431,7 +431,7 @@ def _json(choices: Any) -> dict[str, Any]:
 
 
 def _before(kind: type) -> dict[str, Any]:
-    """Returns the values that the added fields of a recipe, optimizer or schedule have when they are absent."""
+    """Returns the values that a stored recipe, optimizer or schedule implies for missing fields, which the first version lacked."""
     return {part.name: part.metadata["before"] for part in fields(kind) if "before" in part.metadata}
 
 
@@ -443,7 +443,7 @@ def check_sampling_seed(seed: int) -> None:
 
 
 def _expect_made(what: str, value: object, kind: type, makers: Sequence[Callable[..., object]]) -> None:
-    """Raises :class:`UsageError` with the right function if a name (``"adamw"``) or a function was given."""
+    """Raises :class:`UsageError` unless ``value`` is an optimizer or schedule object. For ``"adamw"``, it suggests ``dcnr.AdamW(...)``."""
     if isinstance(value, kind):
         return
     from dcnr.model.types import nearest  # Loads all node types, which `dcnr --help` does not need.

@@ -20,7 +20,7 @@ from dcnr.session.rows import RowOrder
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InitialCheckpoint:
-    """The checkpoint with a session's initial weights. Its manifest and objects were copied, so the source session may be deleted."""
+    """Source of a session's initial weights: a release, or a checkpoint, which was copied so that its session may be deleted."""
 
     session: SessionId
     step: int
@@ -54,7 +54,7 @@ class Record:
     """Source of the initial weights; ``None`` = they follow from the recipe's seed."""
     format: int = 1
     node_types: tuple[str, ...] = ()
-    """Compatibility marks of the node types that the session needs. Omitted if empty, so that the first version can read the record."""
+    """Compatibility tags of the node types that the session needs. Omitted if empty, so that the first version can read the record."""
     name: str = ""
     """The user's name for the session, accepted in place of the id. Omitted if empty."""
 

@@ -136,7 +136,7 @@ class Release:
 
     @property
     def manifest(self) -> CheckpointManifest:
-        """The weights as the initial state of a session."""
+        """The release's weights as a checkpoint manifest of step 0, from which a session can start."""
         states = {
             vnode: StoredState(sha256=one.sha256, size_bytes=one.size_bytes, version=0, instance=Instance(0))
             for vnode, one in self.weights.items()
@@ -247,7 +247,7 @@ class Releases:
     """The releases of a store, as they result from replaying its release log.
 
     An entry is a JSON object with ``do``: ``add`` or ``delete`` (with ``release``, an id), ``promote`` (with ``release`` and ``model``, a
-    name) or ``rollback`` (with ``model``, and ``release``, which is left).
+    name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one).
     """
 
     def __init__(self) -> None:

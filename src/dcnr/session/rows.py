@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 
 def permuted(index: int, total: int, seed: int, data_epoch: int) -> int:
-    """Image of ``index`` (0 <= index < total) under the epoch's permutation."""
+    """Maps ``index`` (0 <= index < total) to an example, by the shuffle of one pass over the dataset (``data_epoch``)."""
     half_bits = max(1, ((total - 1).bit_length() + 1) // 2)
     mask = (1 << half_bits) - 1
     value = index

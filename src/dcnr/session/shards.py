@@ -17,7 +17,7 @@ embedding, early in its training, when gradients are alike. Independent ones wou
 
 
 def trained_values(network: Network) -> int:
-    """Number of values in a sum or an update: the elements of all parameters that are trained."""
+    """Number of values in a gradient sum or a weight update: the elements of all parameters that are trained."""
     trained = (info for vnode, info in network.vnodes.items() if info.trainable and network.uses(vnode))
     return sum(spec.elements for info in trained for spec in info.parameters)
 

@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 FIRST_STEPS = 16
-"""Number of warm-up steps from which the first bounds are estimated. No anomaly is reported before."""
+"""Number of warm-up steps from which anomaly detection estimates its first bounds. No anomaly is reported before."""
 MEMORY_STEPS = 16
-"""Window of the moving averages, in steps. In small models, norms double within this many steps at the start of training."""
+"""Window of anomaly detection's moving averages, in steps. In small models, norms double within as many at the start of training."""
 UNUSUAL_STEPS = 5
 """Number of consecutive steps outside the bounds that count as an anomaly. Honest training had up to 2, after a change of direction."""
 WIDTH = 5.0
-"""Distance of the bounds from the mean, in mean deviations. Honest steps of a settled training stay within 4."""
+"""Distance of the anomaly bounds from the mean, in mean deviations. Once training is stable, honest steps stay within 4."""
 NORM_TOLERANCE, COSINE_TOLERANCE = 0.01, 0.05
 """Minimum half-width of the bounds, for values that hardly change: a factor of 1.01 on norms, and an absolute amount on cosines."""
 LEAST_NORM = 1e-30
@@ -36,7 +36,7 @@ class TensorMeasure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Band:
-    """The range of a value: its running mean and mean deviation."""
+    """The range in which a statistic of received tensors counts as normal, from its running mean and mean deviation."""
 
     tolerance: float
     mean: float = 0.0
@@ -80,7 +80,7 @@ class Bounds:
     cosine: _Band = _Band(tolerance=COSINE_TOLERANCE)
     """Band of the cosine between a step's direction and the mean of earlier directions."""
     direction: tuple[float, ...] = ()
-    """Moving average of the directions of earlier steps."""
+    """Moving average of the direction (a short projection) of the tensors that were received in earlier steps."""
 
     def after(self, measures: Sequence[TensorMeasure]) -> tuple[Bounds, str]:
         """Returns the bounds after a step with these microbatch ``measures``, and a description of an anomaly or ''.
@@ -90,7 +90,7 @@ class Bounds:
         norm = sum(math.log(max(measure.norm, LEAST_NORM)) for measure in measures) / len(measures)
         direction = _unit([sum(parts) for parts in zip(*(measure.direction for measure in measures), strict=True)])
         if not math.isfinite(norm) or not all(map(math.isfinite, direction)):
-            return self, ""  # The step fails, and somebody who has found it reports it.
+            return self, ""  # The step fails anyway: the host that finds the non-finite numbers reports them.
         before = _unit(self.direction)
         cosine = sum(a * b for a, b in zip(before, direction, strict=False))
         share = 1 / min(self.steps + 1, MEMORY_STEPS)

@@ -78,7 +78,7 @@ class Charter:
     operators: tuple[str, ...] = ()
     """Keys of the operators, who certify PNodes as trusted."""
     networks: tuple[str, ...] | None = None
-    """Ids of the models that may run; ``None`` = all that a producer registers."""
+    """Ids of the models that the charter allows to run; ``None`` = all that a producer registers."""
     datasets: tuple[str, ...] | None = None
     """Ids of the datasets that may be used; ``None`` = all that a producer adds."""
     open: bool = False
@@ -90,7 +90,7 @@ class Charter:
     expires: int | None = None
     """Expiry time of the charter in Unix seconds. Only orchestrators check it, because volunteers' clocks may be wrong."""
     previous: tuple[str, ...] = ()
-    """Id of the preceding version, or ids of the competing versions of a fork that this one ends. Empty for the first version."""
+    """Id of the preceding charter version, or ids of the competing versions of a fork that this one ends. Empty for the first."""
     test: bool = False
     """Whether this is a test network, where PNodes may give wrong results on purpose."""
 
@@ -179,11 +179,11 @@ class Version:
     envelope: bytes
     signers: frozenset[str]
     missing: tuple[MissingSignatures, ...]
-    """Signatures that this version still needs; empty if it is valid."""
+    """Governors' signatures that this charter version still needs; empty if it is valid."""
     follows: str
     """Id of the version whose governors authorize this one: its predecessor, or the common ancestor of a fork. Empty for the first."""
     ends: frozenset[str]
-    """Ids of the competing versions that this one replaces: those that it names, and those that these had replaced."""
+    """Ids of the competing charter versions that this one replaces: those that it names, and those that these had replaced."""
 
     @property
     def lacks(self) -> str:
@@ -201,10 +201,10 @@ class Charters:
         self.community = community
         self._open = open
         self._known: dict[str, Version] = {}
-        """Known versions by id, in storage order: offering them in this order reproduces the same state."""
+        """Verified charter versions by id, in storage order: passing them to :meth:`offer` in this order reproduces the same state."""
         self._current = ""
         self._competing: tuple[str, ...] = ()
-        """Ids of the newest versions on other branches of a fork. Each follows an ancestor of the current version."""
+        """Ids of the charter versions that fork off this peer's chain: each follows an ancestor of the current version."""
 
     @property
     def current(self) -> Charter:
@@ -213,24 +213,24 @@ class Charters:
 
     @property
     def newest(self) -> Version:
-        """The version that applies. Raises :class:`Unavailable` as long as there is none."""
+        """The signed charter version that is in force at this peer. Raises :class:`Unavailable` as long as there is none."""
         if not self._current:
             raise Unavailable(f"the charter of the community {self.community} is not known yet")
         return self._known[self._current]
 
     @property
     def versions(self) -> tuple[Version, ...]:
-        """All known versions, which another peer needs to verify the current one and to learn of a fork."""
+        """All known charter versions, which another peer needs to verify the current one and to learn of a fork."""
         return tuple(self._known.values())
 
     @property
     def envelopes(self) -> tuple[bytes, ...]:
-        """All known versions in signed form, as they are stored and sent."""
+        """All known charter versions in signed form, as they are stored and sent."""
         return tuple(version.envelope for version in self._known.values())
 
     @property
     def fork(self) -> tuple[Version, ...]:
-        """The competing versions that a new one must name, that of this peer first. Empty = there is no fork."""
+        """The competing charter versions that a new one must name to end their fork, this peer's first. Empty = there is no fork."""
         if not self._competing:
             return ()
         # What ends the oldest fork replaces everything that came later.
@@ -244,7 +244,7 @@ class Charters:
 
     @property
     def frozen(self) -> str:
-        """Description of the fork that blocks newer versions; empty if there is no fork."""
+        """Error message for a fork of the charter, during which no newer version is adopted; empty if there is no fork."""
         fork = self.fork
         if not fork:
             return ""
@@ -255,7 +255,7 @@ class Charters:
         )
 
     def examine(self, envelope: bytes) -> Version:
-        """Parses a signed version that follows known ones, even if it still needs signatures.
+        """Parses a signed charter version that follows known ones, even if it still needs signatures.
 
         Raises :class:`ProtocolError` if it is malformed or does not follow them, and :class:`Refused` if it is another community's.
         """
@@ -309,7 +309,7 @@ class Charters:
         return self._added(trial)
 
     def unknown(self, envelopes: Sequence[bytes]) -> tuple[bytes, ...]:
-        """Returns the envelopes that :meth:`offer` would add. Adopts nothing; raises the same errors."""
+        """Returns the signed charter versions that :meth:`offer` would add to the chain. Adopts nothing; raises the same errors."""
         return self._added(self._trial(envelopes))
 
     def _trial(self, envelopes: Sequence[bytes]) -> Charters:
@@ -380,7 +380,7 @@ def _place_of(charter: Charter, known: Mapping[str, Version]) -> tuple[str, froz
 def _placed(
     new: Version, known: Mapping[str, Version], current: str, competing: tuple[str, ...]
 ) -> tuple[str, tuple[str, ...]]:
-    """The current version and the competing ones after ``new`` has become known."""
+    """Applies the fork rules to the charter version ``new``. Returns the ids of the version then in force and of its competitors."""
     if new.follows == current:
         return (current, competing) if competing else (new.id, ())
     own = _successor(new.follows, current, known)
@@ -394,7 +394,7 @@ def _placed(
 
 
 def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
-    """Returns the ids of a version and of all versions that authorized it (:attr:`Version.follows`), back to the first one."""
+    """Returns the ids of a charter version and of all that authorized it (:attr:`Version.follows`), back to the first one."""
     way: set[str] = set()
     while version:
         way.add(version)
@@ -403,7 +403,7 @@ def _lineage(version: str, known: Mapping[str, Version]) -> set[str]:
 
 
 def _successor(version: str, current: str, known: Mapping[str, Version]) -> Version | None:
-    """Returns the successor of ``version`` in the lineage of ``current``, if there is one."""
+    """Returns the charter version that directly follows ``version`` in the chain that leads to ``current``, if there is one."""
     while current:
         if known[current].follows == version:
             return known[current]
@@ -412,7 +412,7 @@ def _successor(version: str, current: str, known: Mapping[str, Version]) -> Vers
 
 
 def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str]:
-    """Returns the ids of these versions and of all their ancestors."""
+    """Returns the ids of these charter versions and of all their ancestors."""
     ancestors: set[str] = set()
     waiting = list(versions)
     while waiting:
@@ -424,7 +424,7 @@ def _ancestors(versions: Iterable[str], known: Mapping[str, Version]) -> set[str
 
 
 def _order(known: Mapping[str, Version]) -> Callable[[str], tuple[int, str]]:
-    """Returns a sort key that puts every version after its ancestors, which have lower numbers."""
+    """Returns a sort key that puts every charter version after its ancestors, which have lower numbers."""
     return lambda one: (known[one].charter.version, one)
 
 

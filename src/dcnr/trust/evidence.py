@@ -63,7 +63,7 @@ class Evidence:
     draws: tuple[str, ...]
     """Lottery draws that selected the PNode or its auditors. Their commitments are in the store."""
     stored: tuple[Signed, ...] = ()
-    """The PNode's signed claim to have stored a state other than the one it computed. With it, no recomputation is needed."""
+    """The accused PNode's signed claim to have stored a state other than the one it computed. It is proof without recomputation."""
     objects: tuple[Sha256, ...] = ()
     """Hashes of the stored input objects, in their order in an evidence file; empty if they could not be collected."""
 
@@ -113,12 +113,12 @@ class Evidence:
 
     @cached_property
     def account(self) -> Account:
-        """The accused PNode's account of the step."""
+        """Parsed receipt of the accused PNode: the hashes of its inputs and results in the wrong step."""
         return Account.from_bytes(self.receipt.body)
 
     @cached_property
     def others(self) -> tuple[Account, ...]:
-        """The auditors' accounts of the step."""
+        """Parsed receipts of the auditors that recomputed the wrong step."""
         return tuple(Account.from_bytes(receipt.body) for receipt in self.auditors)
 
     @cached_property
@@ -129,7 +129,7 @@ class Evidence:
 
     @property
     def entered(self) -> frozenset[Sha256]:
-        """Hashes of the examples and tensors that the PNode has received in the step."""
+        """Hashes of the examples and tensors that the accused PNode has received in the wrong step."""
         return frozenset((*_each(self.account.rows), *_each(self.account.received)))
 
     @property
@@ -140,7 +140,7 @@ class Evidence:
         return tuple(sorted({sha256 for sha256 in (*self.states.values(), *self.entered) if sha256}))
 
     def trained(self) -> Record:
-        """The record as the PNode got it, with the recipe that was valid in this step."""
+        """The session's record as the accused PNode got it in its ticket: without a name, and with the steps added until then."""
         record = Record.from_bytes(self.record).unnamed()
         return replace(record, recipe=extended(record.recipe, self.extensions))
 
@@ -181,7 +181,7 @@ class Evidence:
             raise ProtocolError("the objects are not those that have entered the step")
 
     def given_otherwise(self) -> str:
-        """Describes an input in which the PNode and its auditors differ; '' = none. With one, a different result need not be its fault."""
+        """Names an input in which the accused PNode and an auditor differ, so that the PNode need not be at fault; '' = none."""
         account = self.account
         for other in self.others:
             if other.rows != account.rows:

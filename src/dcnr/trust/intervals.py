@@ -44,8 +44,8 @@ class IntervalReceipts:
         return Sha256(hashlib.sha256(self.to_bytes()).hexdigest())
 
     def accounts(self, peer: PeerId, incarnation: Incarnation, verify: Verify) -> list[Account]:
-        """Returns a host's verified accounts; being a hash chain, they need only the last signature. Raises :class:`ProtocolError` if its
-        receipts do not belong to these steps, or do not form a chain."""
+        """Verifies and parses a host's receipts; being a hash chain, they need only the last signature. Raises :class:`ProtocolError` if
+        they do not belong to these steps, or do not form a chain."""
         if peer not in self.receipts:
             raise ProtocolError(f"PNode {peer} has not given its receipts")
         signed = self.receipts[peer]
@@ -77,7 +77,7 @@ def contradictions(
 
 
 def first_difference(claimed: Sequence[Account], computed: Sequence[Account]) -> int:
-    """Returns the first step whose results differ, or 0. ``computed`` may end earlier than ``claimed``."""
+    """Returns the first step in which an auditor's results (``computed``, which may end early) differ from a host's; 0 = none."""
     for ours, theirs in zip(claimed, computed, strict=False):
         if ours.result != theirs.result:
             return ours.step

@@ -1,7 +1,7 @@
-"""The ledger: a community's replicated record of each PNode's credit, audit rate and quarantine.
+"""The ledger: a community's replicated record of each PNode's credit (FLOPs of accepted work), audit rate and quarantine.
 
-Orchestrators append *entries* to one log, each with the :class:`SettledWork` since the previous entry. The :class:`Ledger` is a
-deterministic function of these entries, so all readers agree. It has no clock: times come from the entries or from the caller.
+Orchestrators append *entries* to one log, each with the work that was *settled* since: audited, or not drawn for an audit. The
+:class:`Ledger` is a deterministic function of them, so all readers agree. It has no clock: times come from the entries or from the caller.
 
 After a change of owner, two orchestrators may report the same steps. The report of highest precedence (:data:`RESULTS`) then wins, and each
 step counts once.
@@ -23,26 +23,26 @@ from dcnr.model.graph import json_bytes
 from dcnr.trust.verdict import CONSISTENT, FAILED, PASSED, UNAUDITED, WITHHELD
 
 RESULTS = (UNAUDITED, WITHHELD, CONSISTENT, PASSED, FAILED)
-"""Audit results of an interval, by rising precedence. ``withheld``: the PNode did not supply what its auditor needed. ``consistent``: its
-first step was compared with that of a PNode which rounds differently."""
+"""Results of auditing a range of steps, by rising precedence. ``withheld``: the PNode did not supply what its auditor needed.
+``consistent``: its first step matched, within a tolerance, that of a PNode which rounds differently."""
 _AUDITED = (PASSED, FAILED)
 _CREDITED = (UNAUDITED, CONSISTENT, PASSED)
 
 FAILURES_MOST = 16
 """Number of audit failures kept per PNode. With this many, its quarantine has reached the longest period."""
 SPANS_MOST = 256
-"""Number of spans of settled steps kept per PNode and session. Adjacent equal results merge, so this covers the newest 128 audits."""
+"""Step ranges kept per PNode and placement to detect duplicate reports. Adjacent equal results merge, so this covers 128 audits."""
 SESSIONS_MOST = 1000
 """Number of sessions whose audits are remembered."""
 SETTLED_ENTRIES = 1000
-"""Number of entries for which settled steps are kept to detect duplicates. Reports of two owners come within minutes of each other."""
+"""Number of ledger entries for which reported steps are kept to detect duplicates. Two owners report within minutes of each other."""
 UNIX_S_MOST = 2**37
 """Largest accepted Unix time, in the year 6325."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettledWork:
-    """A PNode's work in the steps ``first`` to ``last`` (inclusive) of a session, with its audit result."""
+    """An item of the ledger: a PNode's work in the steps ``first`` to ``last`` (inclusive) of a session, with its audit result."""
 
     peer: PeerId
     session: SessionId
@@ -51,7 +51,7 @@ class SettledWork:
     first: int
     last: int
     flops: int
-    """FLOPs of the PNode's VNodes over all these steps."""
+    """FLOPs that the PNode has computed in this range of steps, for which it may earn credit in the ledger."""
     result: str
     """Audit result, one of :data:`RESULTS`."""
     auditors: tuple[PeerId, ...] = ()
@@ -79,7 +79,7 @@ class SettledWork:
 
     @staticmethod
     def from_json(value: Any) -> SettledWork:
-        """Parses settled work. Raises ``ValueError``, ``TypeError`` or ``KeyError`` if it is malformed."""
+        """Parses an item of a ledger entry. Raises ``ValueError``, ``TypeError`` or ``KeyError`` if it is malformed."""
         first, last = value["steps"]
         work = SettledWork(
             peer=PeerId(_name(value["peer"])),
@@ -102,7 +102,7 @@ class SettledWork:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerEntry:
-    """Batch of work that one orchestrator has settled. ``ledger``: snapshot of the state before it, which makes older entries unnecessary."""
+    """One orchestrator's batch of work and audit results. ``ledger``: snapshot of the state before it, which replaces older entries."""
 
     community: str
     """Id of the community, so that the entry cannot be replayed in another one."""
@@ -164,10 +164,10 @@ class AuditFailure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PNodeRecord:
-    """Credit and audit history of one PNode."""
+    """The ledger's state of one PNode: FLOPs of accepted work, audit history and quarantine."""
 
     credit_flops: int = 0
-    """FLOPs of validated work. Work that failed an audit or was withheld earns nothing."""
+    """The PNode's credit: FLOPs of all its work in the ledger, audited or not, except what failed an audit or was withheld."""
     passed: int = 0
     """Number of consecutive audits that the PNode has passed."""
     withheld: int = 0
@@ -180,7 +180,7 @@ class PNodeRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
-    """Counts of a PNode's settled and audited steps and intervals in one session."""
+    """Numbers of one PNode's steps and audit intervals (ranges of steps) of a session in the ledger: all, and the audited ones."""
 
     steps: int = 0
     audited_steps: int = 0
@@ -190,18 +190,18 @@ class Tally:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _SettledSteps:
-    """Range of settled steps with one audit result. ``flops`` is per step."""
+    """Consecutive steps of a PNode that the ledger has counted with the same audit result. ``flops`` is per step."""
 
     first: int
     last: int
     result: int
-    """Index in :data:`RESULTS`."""
+    """Audit result of these steps, as an index in :data:`RESULTS`."""
     flops: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Settled:
-    """Settled steps of a PNode in a session, and the number of the newest entry that reported some of them."""
+    """Steps of one PNode and placement that the ledger has counted, to detect duplicates. ``entry``: the last one that changed them."""
 
     entry: int
     spans: tuple[_SettledSteps, ...]
@@ -216,7 +216,7 @@ class Ledger:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.entries = 0
-        """Number of the newest entry."""
+        """Number of the newest ledger entry that was applied."""
         self.records: dict[PeerId, PNodeRecord] = {}
         self.sessions: dict[SessionId, dict[PeerId, Tally]] = {}
         """Audit counts per PNode of the most recently active sessions, the newest last."""
@@ -232,10 +232,10 @@ class Ledger:
         return self.records.get(peer, PNodeRecord())
 
     def rate(self, peer: PeerId, trusted: bool) -> float:
-        """The probability with which an interval of a PNode is audited, drawn for each interval.
+        """The probability with which each audit interval (a range of steps) of a PNode's work is recomputed by another PNode.
 
-        This is adaptive replication as in BOINC (https://github.com/BOINC/boinc/wiki/AdaptiveReplication): everything is checked
-        until a machine has given several correct results in a row, then one of as many. Here the rate has a floor above zero.
+        This is adaptive replication as in BOINC (https://github.com/BOINC/boinc/wiki/AdaptiveReplication): everything is checked until a
+        machine has given several correct results in a row; after n of them, one in n. Here the rate has a floor above zero.
         """
         limits, record = self._limits, self.record(peer)
         if peer in self._suspected:
@@ -266,7 +266,7 @@ class Ledger:
     # --- entries --------------------------------------------------------------------------------------------
 
     def add(self, entry: LedgerEntry) -> None:
-        """Apply the next entry. Raises :class:`ProtocolError`, without a change, if its ledger is malformed."""
+        """Applies the next ledger entry. Raises :class:`ProtocolError`, without a change, if the snapshot in it is malformed."""
         if entry.ledger is not None:
             self._restore(entry.ledger)
         self.entries = entry.number
@@ -310,7 +310,7 @@ class Ledger:
         self.records[work.peer] = record
 
     def _spans(self, work: SettledWork) -> tuple[_SettledSteps, ...]:
-        """Returns the spans already settled for the PNode, session and instance of ``work``."""
+        """Returns the step ranges that the ledger has already counted for the PNode, session and placement of ``work``."""
         settled = self._settled.get((work.session, work.instance, work.peer))
         return () if settled is None else settled.spans
 
@@ -400,7 +400,7 @@ def moment(unix_s: int) -> str:
 
 
 def detection_probability(rate: float, liar_share: float, intervals: int) -> float:
-    """Probability that audits catch a PNode that lies in ``liar_share`` of its intervals, if each is audited with probability ``rate``."""
+    """Probability that audits catch a PNode that lies in ``liar_share`` of its step ranges, if each is audited with probability ``rate``."""
     return 1 - (1 - rate * liar_share) ** intervals
 
 
@@ -417,7 +417,7 @@ def _span_of(work: SettledWork) -> _SettledSteps:
 
 
 def _merged(spans: tuple[_SettledSteps, ...], new: _SettledSteps) -> tuple[_SettledSteps, ...]:
-    """Merges a new report into sorted, disjoint ``spans``. Where they overlap, the result of higher precedence wins."""
+    """Merges a newly reported step range into sorted, disjoint ones. Where they overlap, the audit result of higher precedence wins."""
     apart = [s for s in spans if s.last < new.first - 1]
     later = [s for s in spans if s.first > new.last + 1]
     here = [*spans[len(apart) : len(spans) - len(later)], new]
@@ -435,7 +435,7 @@ def _merged(spans: tuple[_SettledSteps, ...], new: _SettledSteps) -> tuple[_Sett
 
 
 def _shortened(spans: tuple[_SettledSteps, ...]) -> tuple[_SettledSteps, ...]:
-    """Collapses the oldest spans into one to stay within :data:`SPANS_MOST`. Only a failure can still change their credit."""
+    """Collapses the oldest step ranges into one passed range of 0 FLOPs, to fit :data:`SPANS_MOST`. No failure can revoke their credit."""
     if len(spans) <= SPANS_MOST:
         return spans
     old, rest = spans[: 1 - SPANS_MOST], spans[1 - SPANS_MOST :]

@@ -20,7 +20,7 @@ from dcnr.model.graph import json_bytes
 CERTIFICATE = "certificate"
 """Signature purpose (domain separator) of an :class:`OperatorCertificate`."""
 CERTIFICATE_BYTES = 512
-"""Largest certificate: twice what one needs."""
+"""Size limit of an operator's certificate: twice what one needs."""
 NUMBER_MOST = 2**53
 """Largest number in a certificate, so that JSON parsers that use doubles read it exactly."""
 
@@ -33,7 +33,7 @@ class OperatorCertificate:
     subject: str
     """Id of the certified PNode, or of an invite, which covers all PNodes that joined with it."""
     serial: int
-    """Serial number, from 1 for each operator and subject. The highest one counts."""
+    """Serial number of the certificate, from 1 for each operator and subject. The highest one counts."""
     until_unix_s: int
     """Expiry time; 0 revokes the operator's earlier certificate. Only orchestrators compare it with a clock."""
 

@@ -63,7 +63,7 @@ class Account:
     received: Mapping[Way, tuple[Sha256, ...]]
     sent: Mapping[Way, tuple[Sha256, ...]]
     previous: Sha256 = Sha256("")
-    """Hash of the account of the step before; empty for the first one after a placement."""
+    """Hash of the host's receipt for the step before, which chains them; empty for the first one after a placement."""
     audit: SessionId = SessionId("")
     """Id of the audit that recomputed the step; empty for the original training step."""
     numeric_class: str = ""
@@ -71,8 +71,8 @@ class Account:
     record: Sha256 = Sha256("")
     """Hash of the session's record in the ticket, which includes the recipe."""
     given: Mapping[VNodeId, Sha256] = field(default_factory=dict)
-    """State objects of the ticket that this step has read: all in the first step after a placement, later only those that are never
-    updated. Empty hash = the state follows from the seed."""
+    """Hashes of the starting states from the host's ticket that this step has read: all in the first step after a placement, later only
+    those that are never updated. Empty hash = the state follows from the seed."""
     rows: Mapping[str, tuple[Sha256, ...]] = field(default_factory=dict)
     """Hash of each microbatch's examples, by dataset column."""
     valid_targets: Mapping[VNodeId, int] = field(default_factory=dict)
@@ -128,7 +128,7 @@ class Account:
 
     @staticmethod
     def from_bytes(data: bytes) -> Account:
-        """Parses an account. Raises :class:`ProtocolError` if it is malformed or cannot be serialized again."""
+        """Parses the body of a receipt. Raises :class:`ProtocolError` if it is malformed or cannot be serialized again."""
         try:
             value = json.loads(data.decode())
             boot, nonce = value["incarnation"]
@@ -165,7 +165,7 @@ class Account:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredStateClaim:
-    """A host's claim that it has stored this state of a VNode. The account of the step must name the same hash."""
+    """A host's signed claim that it has stored this state of a VNode. Its receipt for the step must name the same hash."""
 
     session: SessionId
     instance: Instance
@@ -219,7 +219,7 @@ class _PendingAccount:
 
 
 class Bookkeeper:
-    """Records a host's inputs and results, and builds the :class:`Account` of each step once the step is complete on that host."""
+    """Records a host's inputs and results, and builds the body of each step's receipt once the step is complete on that host."""
 
     def __init__(
         self,
@@ -289,7 +289,7 @@ class Bookkeeper:
         pending.not_finite.update(not_finite)
 
     def complete(self) -> list[Account]:
-        """Returns the accounts of the steps that have become complete since the last call, in order."""
+        """Returns the receipt bodies of the steps that the host has completed since the last call, in order."""
         made = []
         while (step := self._steps.get(self._next)) is not None:
             if step.closed < self._parts or step.states.keys() != self._updated:

@@ -101,7 +101,7 @@ class RecomputationVerdict:
         return asdict(self)
 
     def hashes(self) -> tuple[str, str]:
-        """Both hashes as lines for the terminal. They name the steps, because other ranges have other hashes."""
+        """Formats the hashes of the trained and the recomputed states. They name the steps, because other ranges have other hashes."""
         steps = f"step{'s' * (len(self.commits) > 1)} {', '.join(map(str, self.commits))}"
         return (
             f"sha256 of all states after {steps}, as trained  {self.sha256_network}",
@@ -110,7 +110,7 @@ class RecomputationVerdict:
 
 
 def combined(states: Mapping[int, Mapping[str, str]]) -> str:
-    """A sha256 of the sorted lines of step, VNode and sha256."""
+    """Returns one sha256 that covers the hashes of all VNodes' states at all given checkpoint steps."""
     lines = [f"{step} {vnode} {sha256}\n" for step in sorted(states) for vnode, sha256 in sorted(states[step].items())]
     return hashlib.sha256("".join(lines).encode()).hexdigest()
 
@@ -118,7 +118,7 @@ def combined(states: Mapping[int, Mapping[str, str]]) -> str:
 def compared(
     recorded: RecordedSteps, states: Mapping[int, Mapping[str, str]], differences: Iterable[str]
 ) -> RecomputationVerdict:
-    """The verdict on recomputed ``states`` (step of a commit to VNode to sha256). ``differences``: those of the losses."""
+    """Compares recomputed state hashes (by checkpoint step and VNode) with the session's. ``differences``: mismatches of the losses."""
     mismatches = list(differences)
     for step, expected_states in recorded.states.items():
         for vnode, sha256 in expected_states.items():

@@ -50,7 +50,7 @@ class ResponseReceipt:
     sampling: Sampling
     tokens: tuple[int, ...]
     audit: Sha256 = Sha256("")
-    """Id of the audited receipt, whose tokens were teacher-forced to sample ``tokens``; empty for an original response."""
+    """In an auditor's receipt, the id of the audited one, whose tokens were teacher-forced; empty for an original response."""
     min_tokens: int = 0
     suppressed: tuple[int, ...] = ()
     """Tokens that could not be sampled before the response had ``min_tokens``."""

@@ -47,7 +47,7 @@ class SumReceipt:
     squares: tuple[tuple[float, ...], ...]
     """For each microbatch, the sums of squares of the activations that the model measures."""
     digests: tuple[Sha256, ...]
-    """Hash of the quantized gradients in each shard, independent of their encoding."""
+    """Hash of the quantized gradients in each shard of the contributor's sum, independent of their encoding."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(asdict(self))
@@ -123,7 +123,7 @@ class WrongSum:
     weights: tuple[Sha256, ...] = ()
     """Hashes of the weight shards. Loading them shows whether they have the version that the PNode has signed."""
     behind: int = 0
-    """1 if ``weights`` predate the update of the previous step, which suffices with ``--delay 1``; otherwise 0."""
+    """Number of updates that the weights in this evidence lack: 1 = that of the previous step, which ``--delay 1`` allows; else 0."""
     objects: tuple[Sha256, ...] = ()
     """Hashes of the stored weights and examples, in their order in an evidence file; empty if they could not be stored."""
 
@@ -174,7 +174,7 @@ class WrongSum:
         return tuple(sorted({*self.weights, *(sha256 for columns in self.account.rows for sha256 in columns)}))
 
     def given_otherwise(self) -> str:
-        """Describes an input in which the receipts of the PNode and its auditors differ; '' = none."""
+        """Names an input in which the accused contributor and an auditor differ, so that it need not be at fault; '' = none."""
         return "other rows" if any(other.rows != self.account.rows for other in self.others) else ""
 
     def check(self, verify: Verify) -> None:

@@ -10,7 +10,7 @@ from dcnr.model.node_type import compute_dtype
 from dcnr.protocol.frames import Direction
 
 SKETCH = 32
-"""Length of the sketch of a difference (:class:`~dcnr.protocol.messages.Deviation`). It preserves the norm to about an eighth."""
+"""Length of the projection of a tensor difference that auditors report (``Deviation.sketch``). It preserves the norm to about an eighth."""
 
 TOLERANCES = {"float64": 2e-14, "float32": 5e-6, "bfloat16": 0.2}
 """Tolerated relative error by dtype: at least eight times the largest difference between kernels that ``dcnr bench tolerance`` has

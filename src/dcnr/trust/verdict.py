@@ -37,7 +37,7 @@ OBSTACLES: Mapping[str, str] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditorOutcome:
-    """One auditor's report: an account per step, up to the first that differs, or the ``reason`` why it could not compute them."""
+    """One auditor's result: its parsed receipts, up to the first step that differs, or the ``reason`` why it could not compute them."""
 
     auditor: PeerId
     accounts: tuple[Account, ...] = ()
@@ -93,7 +93,7 @@ def decided(
 def contradicts(
     claimed: Sequence[Account], outcomes: Sequence[AuditorOutcome], is_trusted: Callable[[PeerId], bool]
 ) -> PeerId:
-    """Returns a trusted auditor that contradicts ``claimed``, unless a trusted one confirms it; else ''. Alone, it accuses nobody."""
+    """Returns a trusted auditor whose result differs from the host's, unless a trusted one confirms that; else ''. Alone, it is no proof."""
     trusted = [outcome for outcome in outcomes if outcome.accounts and is_trusted(outcome.auditor)]
     return trusted[0].auditor if trusted and all(_differs(claimed, outcome) for outcome in trusted) else PeerId("")
 
