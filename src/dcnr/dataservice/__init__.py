@@ -1,1 +1,1 @@
-"""Datasets and state objects, checked and served against short-lived tokens."""
+"""Serves datasets and VNode states (weights, optimizer state) to PNodes and clients, against short-lived access tokens."""

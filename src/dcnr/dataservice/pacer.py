@@ -7,7 +7,7 @@ import math
 import sys
 
 _PIECE_S = 0.025
-"""Transmission time of one chunk. A link's heartbeat waits for one chunk of every other transfer: 1.6 s with 64 of them."""
+"""Seconds that one chunk of a rate-limited transfer takes. A heartbeat waits for one chunk of every transfer: 1.6 s with 64 of them."""
 _PIECE_LEAST_BYTES = 512
 """Minimum chunk size: smaller chunks would mostly consist of their headers."""
 
@@ -34,6 +34,6 @@ class Pacer:
             await asyncio.sleep(begin - now)
 
     def count(self, size: int) -> None:
-        """Account for urgent bytes without waiting. Later transfers wait for them."""
+        """Charge urgent bytes to the rate limit without waiting. Later transfers wait longer instead."""
         if self._bytes_per_s != math.inf:
             self._free_at = max(asyncio.get_running_loop().time(), self._free_at) + size / self._bytes_per_s

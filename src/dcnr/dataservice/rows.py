@@ -76,8 +76,8 @@ class RowReader:
         return result
 
     async def probe(self, manifest: Manifest) -> None:
-        """Test-read the first shard, and some rows of a remote table's other columns. Transient errors become :class:`Unavailable`, which
-        is not retried, because a user is waiting."""
+        """Check that a dataset is readable: its first shard, and some rows of a remote table's other columns. Transient errors become
+        :class:`Unavailable`, which is not retried, because a user is waiting."""
         shard, column = manifest.train.shards[0][0], manifest.stored[0]
         try:
             await self._reader(manifest)(shard.sha256, shard.count * column.row_bytes, 0, 1)
@@ -110,7 +110,8 @@ class _CheckedReader:
         self._pages: OrderedDict[tuple[Sha256, int], bytes] = OrderedDict()
 
     async def read(self, get: _Get, sha256: Sha256, size: int, start: int, length: int) -> bytes:
-        """Read a range. ``size`` is that of the complete shard. Raises :class:`CorruptObject` with the shard's name."""
+        """Read a byte range of a dataset shard of ``size`` bytes through the page cache. Raises :class:`CorruptObject` with the shard's
+        name."""
         first, last = start // PAGE_BYTES, (start + length - 1) // PAGE_BYTES
         pages = [await self._page(get, sha256, size, number) for number in range(first, last + 1)]
         joined = pages[0] if len(pages) == 1 else b"".join(pages)
@@ -177,7 +178,7 @@ class _ShardReader(_CheckedReader):
 async def _read(
     read: _Read, column: Column, shards: Sequence[Shard], starts: Sequence[int], count: int
 ) -> NDArray[np.generic]:
-    """Read ``count`` stored items from each of ``starts``: shape [len(starts), items]."""
+    """Read ``count`` consecutive tokens or table rows of a column from each of ``starts``, across shards: shape [len(starts), values]."""
     dtype = np.dtype(column.dtype).newbyteorder("<")
     width = count * column.row_bytes // dtype.itemsize
     out = np.empty((len(starts), width), dtype=dtype)

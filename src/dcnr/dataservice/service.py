@@ -75,7 +75,7 @@ class DataService:
         self._reading = asyncio.Semaphore(2)
         """Bounds the number of shards that are read concurrently for verification."""
         self._repairing = asyncio.Lock()
-        """Allows one repair of a damaged object at a time."""
+        """Lock under which an upload rechecks and deletes a damaged store object, so that it never deletes another upload's repair."""
         self._store = store
         self._secret = secret
         self._clock = clock
@@ -87,7 +87,7 @@ class DataService:
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._rows = RowReader(store.get, tables, limits)
         self._verified: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
-        """Verified shards with their highest tokens, so that a large dataset need not be read again when it is registered."""
+        """Dataset shards whose hash was verified, with their highest token ids, so that registering a dataset need not read them again."""
 
     # --- rows ----------------------------------------------------------------------------------------------
 
@@ -192,7 +192,7 @@ class DataService:
             raise damaged(key, size)
 
     async def _rest(self, key: str, start: int) -> AsyncGenerator[bytes, None]:
-        """The chunks of an object from ``start``."""
+        """Yields a store object's bytes from offset ``start`` in chunks, without verifying its hash."""
         while chunk := await self._store.get(key, start, self._limits.object_chunk_bytes):
             yield chunk
             start += len(chunk)
@@ -254,7 +254,7 @@ class DataService:
                     f"dataset {parsed.name!r}: {start} of {len(shards)} shards are checked: repeat the request for the rest"
                 )
             await asyncio.gather(*(self._check_shard(parsed, sha256, size) for sha256, size in part))
-        # Write the entry with the order first, so that every dataset with a manifest can be found by its name.
+        # Write the ``datasets/added/`` entry first, so that every dataset with a manifest can be found by its name.
         same_name = [d for d, m in await self.list_datasets() if Manifest.from_bytes(m).name == parsed.name]
         if same_name[-1:] != [parsed.id]:
             await self._append_added(parsed.id)
@@ -375,7 +375,7 @@ class DataService:
             raise NotFound(f"unknown dataset {dataset}: see `dcnr data list`") from error
 
     async def _added(self) -> list[str]:
-        """Ids in the order in which datasets were last added, deleted ones included."""
+        """Returns the ids of all datasets in the order in which they were last added, deleted ones included."""
         order: dict[str, None] = {}
         for key in await self._store.list(_ADDED):
             dataset = (await self._store.get(key)).decode("ascii", "replace")

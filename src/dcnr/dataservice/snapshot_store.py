@@ -36,7 +36,8 @@ class SnapshotStore:
         """Limits concurrent uploads to this PNode."""
 
     def admit(self, session: SessionId, token: str) -> None:
-        """Grant ``token`` access to a session's states; '' = revoke all. The previous one stays valid: PNodes use it after a takeover."""
+        """Let ``token`` access a session's snapshots on this PNode; '' = revoke all. The previous token stays valid, for use after a
+        takeover."""
         before = self._tokens.pop(session, ())
         if token:
             self._tokens[session] = (*(t for t in before if t != token), token)[-_TOKENS:]
@@ -67,13 +68,13 @@ class SnapshotStore:
         return None
 
     async def put_object(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
-        """Store a state. Raises :class:`Refused`, :class:`CorruptObject` if the hash is not the sha256 in ``key``, and
-        :class:`Unavailable` if the disk cannot be written."""
+        """Store a replica of another PNode's snapshot. Raises :class:`Refused`, :class:`CorruptObject` if the hash is not the sha256 in
+        ``key``, and :class:`Unavailable` if the disk cannot be written."""
         async with self._uploads:
             await self._receive(key, token, chunks)
 
     async def _receive(self, key: str, token: str, chunks: AsyncIterator[bytes]) -> None:
-        """Write the chunks to the home as they arrive, so that only one is in memory."""
+        """Write an uploaded peer snapshot to this PNode's disk chunk by chunk, so that only one is in memory, and verify its hash."""
         session, sha256 = self._allowed(key, token)
         digest, size = hashlib.sha256(), 0
 

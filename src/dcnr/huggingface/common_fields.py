@@ -20,7 +20,7 @@ _RESTRICTED: Mapping[str, tuple[tuple[Any, ...], str]] = {
     "configuration_files": (_UNSET, "no such field, because other configuration files are not read"),
     "transformers_weights": ((None, WEIGHTS, INDEX), f"{WEIGHTS} or {INDEX}"),
 }
-"""Per field, the supported values and their description in a refusal."""
+"""``config.json`` fields of which only some values can be imported: these values, and their description for the error message."""
 _CACHE_WINDOWS = ("sliding_window", "attention_chunk_size")
 """Fields to whose value ``transformers`` truncates the KV cache, even in a family without sliding-window attention."""
 DROPOUT = frozenset(
@@ -56,11 +56,12 @@ _HARMLESS = frozenset(
         "use_cache",
     ]
 )
-"""Fields of published models that do not change the logits in ``transformers``, except for rounding."""
+"""``config.json`` fields that an import ignores silently, because they do not change the logits in ``transformers``, except for rounding."""
 
 
 def check_common(values: Mapping[str, Any], known: Collection[str], context: int) -> None:
-    """Raises :class:`~dcnr.errors.InvalidNetwork` for a value that is not supported. ``known``: the fields of the model's family."""
+    """Raises :class:`~dcnr.errors.InvalidNetwork` for unsupported ``config.json`` values that any family may have. ``known``: its own
+    fields."""
     for name, (supported, expected) in _RESTRICTED.items():
         if name in values and values[name] not in supported:
             raise refusal(name, values[name], expected)

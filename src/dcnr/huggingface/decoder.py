@@ -32,7 +32,7 @@ class LayerSpec:
     """RoPE settings of the block; ``None`` = the model has learned position embeddings."""
     window: int | None = None
     scale: float
-    """Factor of the attention scores."""
+    """Scale of this block's attention scores before the softmax, usually 1/sqrt(head_dim)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +68,7 @@ class DecoderSpec:
     tied: bool
 
     def within(self, context: int) -> DecoderSpec:
-        """Drops sliding windows of at least ``context``, which only slow attention down. The smallest becomes the maximum length."""
+        """Returns this architecture without sliding windows of ``context`` or more, which only cost time; the smallest caps ``positions``."""
         unused = [layer.window for layer in self.layers if layer.window is not None and layer.window >= context]
         layers = (replace(layer, window=None) if layer.window in unused else layer for layer in self.layers)
         return replace(self, positions=min([self.positions, *unused]), layers=tuple(layers))

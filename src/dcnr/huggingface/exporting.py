@@ -117,13 +117,13 @@ class _FamilyMatch:
     family: Family
     config: Mapping[str, Any]
     written: DecoderSpec
-    """The architecture that ``config`` describes. It may have biases that the model lacks, which are written as zeros."""
+    """The architecture that the exported ``config.json`` describes. It may have biases that the model lacks, which are written as zeros."""
     nodes: Mapping[VNodeId, VNodeId]
-    """The model's VNode ids, by the standard ids in the graph that is built from ``written``."""
+    """Maps the node ids of the standard decoder graph to those of the model that is exported, to look up its weights."""
 
 
 def _chosen(network: Network, tokenizer: bytes) -> _FamilyMatch:
-    """Find the family of a model and its tokenizer. Raises :class:`InvalidNetwork` with the first difference to the nearest one."""
+    """Find the ``transformers`` family as which a model and its tokenizer can be exported. Raises :class:`InvalidNetwork` if none fits."""
     actual = described(network)
     context = network.definition.inputs[0].shape[0]
     nearest: tuple[tuple[int, int], Family, dict[str, Any], DecoderSpec, list[str]] | None = None

@@ -57,7 +57,7 @@ class Family:
     """Name of the config field with the epsilon of the norms."""
     gated: bool = True
     biases: tuple[Bias, Bias, Bias] = (False, False, False)
-    """Biases of the QKV projections, of the attention's output projection, and of the feed-forward network."""
+    """Whether the QKV, attention output and feed-forward layers have biases: each a constant, or the config field that decides it."""
     activation: str = "hidden_act"
     """Name of the config field with the activation function."""
     gelu_is_tanh: bool = False
@@ -70,13 +70,13 @@ class Family:
     scaled_embedding: bool = False
     """Whether embeddings are multiplied by the square root of the hidden size."""
     gain_from_one: bool = False
-    """Whether the files store norm weights minus 1, as Gemma's do."""
+    """Whether this model family's safetensors files store norm weights minus 1, as Gemma's do."""
     prefix: str = "model"
     """Prefix of all tensor names except the head's. Models that were saved without a head omit it."""
     tensors: Mapping[str, str] = field(default_factory=dict)
     """The family's tensor names where they differ from Llama's (:data:`_TENSORS`)."""
     transposed: bool = False
-    """Whether weights of linear layers are [in, out] in the files."""
+    """Whether this model family's safetensors files store linear weights transposed, as [in, out], as GPT-2's do."""
 
     # --- from config.json ---
 
@@ -245,7 +245,7 @@ class Family:
 
 
 def _kinds(layers: Sequence[LayerSpec]) -> tuple[LayerSpec, LayerSpec | None]:
-    """Returns a full-attention block and a sliding-window block, if any. Without windows, a smaller RoPE base marks the latter."""
+    """Returns the settings of a full-attention block and of a sliding-window one, if any. Without windows, a smaller RoPE base marks it."""
     different = list(dict.fromkeys(layers))
     different.sort(key=lambda layer: (layer.window is not None, -layer.rope.theta if layer.rope else 0.0))
     if len(different) == 1 and different[0].window is not None:
@@ -264,10 +264,10 @@ class TensorMap:
     """Tensor name without the family's prefix, which files may omit."""
     vnode: VNodeId
     parts: tuple[tuple[str, int, int], ...]
-    """The concatenated slices, each as (parameter name, first row, number of rows)."""
+    """The slices of a VNode's parameters that one Hugging Face tensor concatenates, each as (parameter name, first row, number of rows)."""
     transposed: bool = False
     less: float = 0.0
-    """Offset: the file stores the parameter minus this number."""
+    """Number to add to a tensor of a Hugging Face file to get the parameter: 1 for Gemma's norm weights, otherwise 0."""
 
 
 _TENSORS = {
@@ -294,7 +294,7 @@ def tensors(family: Family, decoder: DecoderSpec) -> Iterator[TensorMap]:
     names = {**_TENSORS, **family.tensors}
 
     def layer(name: str, vnode: str, parts: Mapping[str, tuple[int, int]], bias: bool) -> Iterator[TensorMap]:
-        """Weight and bias of a linear layer. ``parts``: first row and number of rows by the beginning of the parameter's name."""
+        """Yields the tensor mappings of a linear layer's weight and bias. ``parts``: (first row, row count) by parameter name prefix."""
         for kind in ("weight", "bias") if bias else ("weight",):
             yield TensorMap(
                 name=f"{name}.{kind}",

@@ -151,7 +151,7 @@ def read_rope(name: str, given: Any, theta: float, positions: int, original_len:
 
 
 def write_rope(rope: Rope, scale: float, head_dim: int) -> dict[str, Any] | None:
-    """``rope_scaling`` in the form that all versions of ``transformers`` read."""
+    """Returns the ``rope_scaling`` field of an exported ``config.json``, in the form that all versions of ``transformers`` read."""
     if not rope.kind:
         return None
     values: dict[str, Any] = {"rope_type": rope.kind, "factor": rope.factor}

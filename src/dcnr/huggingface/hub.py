@@ -206,7 +206,7 @@ def _in_cache(name: str, revision: str) -> OnHub:
 
 
 def describe(model: OnHub) -> Path:
-    """Download the small files. Returns the folder. Raises the errors of :func:`find`."""
+    """Download a Hub model's config, tokenizer and model card, but no weights. Returns their folder. Raises the errors of :func:`find`."""
     if CONFIG not in model.description:
         raise InvalidData(f"{model.name}: found no {CONFIG}, which describes the model")
     with _errors(model.name, model.revision):
@@ -240,7 +240,7 @@ def _missing(model: OnHub) -> list[File]:
 
 
 def download(model: OnHub, progress: Progress | None = None) -> Path:
-    """Download or resume all missing files, and return the folder. Raises as :func:`find`, and :class:`Unavailable` for a full disk."""
+    """Download a Hub model into the cache, resuming partial files. Returns its folder. Raises as :func:`find`, also for a full disk."""
     folder = describe(model)
     with _errors(model.name, model.revision):
         repository, missing = _repository(model.name), _missing(model)
@@ -253,7 +253,7 @@ def download(model: OnHub, progress: Progress | None = None) -> Path:
         for file in missing:
             _fetch(model, file, partial(_report, progress, done, model.size_bytes))
             done += file.size_bytes
-    if model.ref is not None:  # Only now, because programs that are offline rely on it.
+    if model.ref is not None:  # Written last: offline programs take a ref for a complete download.
         hub_cache.write_ref(repository, model.ref, model.revision)
     return folder
 
@@ -268,13 +268,13 @@ _ELSEWHERE = "Free some, or let the variable HF_HOME name a folder on another di
 
 
 def _arrived(blobs: Path, file: File) -> int:
-    """Bytes of the file that an earlier attempt has left."""
+    """Returns the bytes of a Hub file that an interrupted download has left in the cache."""
     partial_file = blobs / f"{file.etag}.incomplete"
     return min(partial_file.stat().st_size, file.size_bytes) if partial_file.exists() else 0
 
 
 def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
-    """Add a file to the model's snapshot. Another revision may have its content already."""
+    """Link a Hub file into the model's folder in the Hugging Face cache, downloading it unless another revision has the same content."""
     blob = _repository(model.name) / "blobs" / file.etag
     if not blob.exists():
         blob.parent.mkdir(parents=True, exist_ok=True)
@@ -283,7 +283,7 @@ def _fetch(model: OnHub, file: File, progress: Callable[[int], None]) -> None:
 
 
 def _fetch_blob(model: OnHub, file: File, blob: Path, progress: Callable[[int], None]) -> None:
-    """Download the rest of a file's content."""
+    """Download a Hub file to ``blob`` in the cache, resuming a partial download, and verify its sha256 if the ETag is one."""
     from huggingface_hub import hf_hub_url
     from huggingface_hub.file_download import http_get
     from huggingface_hub.utils import build_hf_headers, disable_progress_bars

@@ -25,7 +25,7 @@ _PREFIX, _SEPARATOR = "models--", "--"
 
 
 def repository(cache: Path, name: str) -> Path:
-    """The folder of the model OWNER/NAME."""
+    """Returns the folder ``models--OWNER--NAME`` of a model in the Hugging Face cache."""
     return cache / f"{_PREFIX}{name.replace('/', _SEPARATOR)}"
 
 

@@ -18,7 +18,7 @@ from dcnr.model.types import CATALOGUE
 _PASS_THROUGH = ("broadcast", "dropout")
 """Node types that pass their input through unchanged at inference."""
 _FREE = ("seq_len", "output_init_std")
-"""Node settings that do not affect the result. ``embedder`` has two more that only matter to its attentions."""
+"""Node config keys that do not affect a model's output, and are ignored when its graph is compared with a standard decoder for export."""
 _COMMUTATIVE = ("add", "multiply")
 
 
@@ -149,7 +149,7 @@ class _NodeDigests:
         return current
 
     def sources(self, vnode: VNodeId) -> list[VNodeId | None]:
-        """Returns a node's sources in slot order. For commutative nodes they are sorted by type, which puts a residual stream first."""
+        """Returns the nodes that feed a node, in slot order. For commutative nodes they are sorted by type, so a residual stream is first."""
         info, edges = self._network.vnodes[vnode], self._network.definition.edges
         sources = [None if edge is None else self.source(edges[edge].source) for edge in info.in_edges]
         if info.node.type not in _COMMUTATIVE:

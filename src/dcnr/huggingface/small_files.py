@@ -86,7 +86,7 @@ def read_template(folder: Path) -> str:
         return _text(own)
     template = read_optional(file_in(folder, TOKENIZER_CONFIG)).get("chat_template")
     if isinstance(template, list):
-        # Several with their names, as for tools.
+        # A list of named templates, such as one for tool use.
         named = {entry.get("name"): entry.get("template") for entry in template if isinstance(entry, dict)}
         template = named.get("default")
     return template if isinstance(template, str) else ""

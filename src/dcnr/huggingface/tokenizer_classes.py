@@ -19,7 +19,7 @@ DEFAULT_TOKENS: Mapping[str, Mapping[str, str]] = {
     GEMMA: {f"{name}_token": f"<{name}>" for name in ("bos", "eos", "unk", "pad", "mask")},
 }
 FORCED: Mapping[str, str] = {"qwen2": QWEN2, "mistral": "", "ministral": ""}
-"""Model types whose class does not depend on ``tokenizer_class``; '' = ``tokenizer.json`` is used as it is."""
+"""Tokenizer class that ``AutoTokenizer`` uses for these model types whatever ``tokenizer_class`` says; '' = plain ``tokenizer.json``."""
 _USUAL = {"gpt2": GPT2, "starcoder2": GPT2, "qwen3": QWEN2, "gemma": GEMMA, "gemma3_text": GEMMA}
 """Default tokenizer class by model type, for folders without ``tokenizer_class``."""
 _QWEN2_WORDS = (
@@ -29,7 +29,7 @@ _SPACE = "\u2581"
 
 
 def class_of(config: Mapping[str, Any], settings: Mapping[str, Any]) -> str:
-    """The class that ``AutoTokenizer`` chooses by ``config.json`` and ``tokenizer_config.json``; '' = none of those above."""
+    """Returns the tokenizer class that ``AutoTokenizer`` chooses from a model's config files; '' = none that DCNR emulates."""
     model_type = str(config.get("model_type")).strip().lower()
     named = str(settings.get("tokenizer_class") or config.get("tokenizer_class") or _USUAL.get(model_type))
     name = FORCED.get(model_type, named.removesuffix("Fast"))

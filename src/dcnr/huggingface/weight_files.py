@@ -108,7 +108,7 @@ def _tensors(path: Path) -> dict[str, FileTensor]:
 # --- writing -----------------------------------------------------------------------------------------------
 
 SHARD_BYTES = 5 * 10**9
-"""Size of the largest file that is written, as in ``transformers``."""
+"""Size limit of one exported safetensors file, as in ``transformers``. Larger models are sharded."""
 _HEADER_BYTES = 256
 """Header space that is reserved per tensor: more than its name, dtype, shape and offsets need."""
 
@@ -124,7 +124,7 @@ class Writer:
         self._file: BinaryIO | None = None
         self._end = 0
         self.dtype_bytes: Counter[str] = Counter()
-        """Bytes written so far per dtype."""
+        """Bytes of tensors exported so far per dtype. The largest share gives ``torch_dtype`` in ``config.json``."""
 
     def add(self, name: str, array: Array) -> None:
         """Append a tensor, starting a new file if necessary. Raises ``OSError``."""
@@ -158,7 +158,7 @@ class Writer:
         (self._folder / INDEX).write_text(json.dumps(index, indent=2))
 
     def discard(self) -> None:
-        """Delete what was written."""
+        """Delete the partial safetensors files of a failed export."""
         if self._file is not None:
             self._file.close()
         for number in range(1, len(self._headers) + 1):

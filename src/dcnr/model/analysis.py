@@ -156,7 +156,7 @@ def _gradient_edges(
 ) -> frozenset[int]:
     carrying: set[int] = set()
     trained = [False] * len(checks.nodes)
-    """Per node, whether it or a node upstream reads a trainable parameter."""
+    """Per node, whether its output depends on a trainable parameter, so that its outgoing edges may carry a gradient."""
     for position in order:
         trained[position] = checks.nodes[position].id in summing or any(
             trained[checks.position[checks.given.edges[edge].source]]

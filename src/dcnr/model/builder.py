@@ -148,7 +148,7 @@ class Graph:
 
     @contextmanager
     def colocate(self, group: str, prefix: str | None = None) -> Iterator[None]:
-        """Context whose nodes stay on one PNode, each connected piece as one kernel group. Their ids begin with ``prefix`` or ``group``."""
+        """Nodes added in this context stay on one PNode; connected ones run as one unit. Their ids begin with ``prefix`` or ``group``."""
         before = self._group, self._prefix
         self._group, self._prefix = group, group if prefix is None else prefix
         try:
@@ -169,7 +169,7 @@ class Graph:
     def broadcast(
         self, x: Symbol, num_outputs: int = 2, id: str | None = None, **config: ConfigValue
     ) -> tuple[Symbol, ...]:
-        """Explicit fan-out. Any tensor may also be used several times without it."""
+        """Add a node that copies ``x`` to ``num_outputs`` outputs. Any tensor may also be used several times without it."""
         return self._add(CATALOGUE["broadcast"], (x,), id, {"num_outputs": num_outputs, **config})
 
     def cost(
@@ -227,7 +227,7 @@ class Graph:
     def _name(self, kind: NodeType) -> str:
         base = kind.name if self._prefix is None else f"{self._prefix}_{kind.name}"
         while True:
-            # Counted per base, so that a graph of many equal nodes does not search from 1 each time.
+            # Counted per name prefix, so that a graph of many equal nodes does not search from 1 each time.
             number = self._numbers[base] = self._numbers.get(base, 0) + 1
             name = base if number == 1 else f"{base}_{number}"
             if name not in self._ids:

@@ -47,22 +47,22 @@ class Validator:
         self.nodes: list[Node] = []
         self.inputs: list[InputSpec] = []
         self.entering: dict[tuple[int, int], TensorSpec] = {}
-        """Specs of the valid model inputs, by the (node position, slot) that they feed."""
+        """Shape and dtype of each valid model input, by the (node index, input slot) that it feeds."""
         self.feeds: list[list[SlotFeed]] = [[] for _ in definition.nodes]
-        """Per node, the edges and inputs that enter it."""
+        """Per node of the model, the edges and model inputs that feed its input slots, as written in the definition."""
         self.slots: list[dict[int, int | None]] = []
-        """Per node: input slot -> edge, or ``None`` for an input of the model."""
+        """Per node of the model, the index of the edge that feeds each input slot; ``None`` = a model input feeds it."""
         self.out_edges: list[dict[int, list[int]]] = [{} for _ in definition.nodes]
         self.pairs: list[tuple[int, int]] = []
-        """Edges between existing nodes, as (source position, target position)."""
+        """The model's edges whose two nodes exist, as (source, target) node indexes, for the topological sort."""
         self.input_specs: list[tuple[TensorSpec, ...] | None] = [None] * len(definition.nodes)
         self.output_specs: list[tuple[TensorSpec, ...] | None] = [None] * len(definition.nodes)
         self.holder_of: list[int | None] = [None] * len(definition.nodes)
         self.searches = 0
-        """Number of searches for similar names so far, which is bounded."""
+        """Number of "did you mean" searches for unknown names so far. They are slow, so only ``NAMED_MOST`` are made."""
 
     def run(self) -> list[int]:
-        """Run all checks, and return the node positions in topological order, which lacks some nodes if there is a cycle."""
+        """Validate the model's nodes and edges. Returns the node indexes in topological order, without some if there is a cycle."""
         self._check_texts()
         self._check_header()
         self._check_nodes()
@@ -353,7 +353,7 @@ class Validator:
         """Report outputs and parameters beyond the size limits, and return whether there are any. Nothing is allocated here."""
         expected = f"expected at most {ELEMENTS_MOST} elements and {AXES_MOST} axes of at most {DIMENSION_MOST}"
         before = len(self.problems)
-        # Outputs of one type are alike; only one of 65,536 equal ones is looked at.
+        # Equal outputs are checked once: a broadcast may have 65,536.
         for spec in dict.fromkeys(outputs):
             if (
                 spec.elements > ELEMENTS_MOST
@@ -397,6 +397,6 @@ class Validator:
         return tuple(p for p in all_of_them if p.name != kind.tensor)
 
     def measured(self, position: int) -> int:
-        """Returns the node whose parameters a metric at ``position`` measures: its weight's holder, if it has no parameters of its own."""
+        """Returns the node whose parameters a metric on node ``position`` measures: itself, or its tied weight's owner if it has none."""
         holder = self.holder_of[position]
         return position if holder is None or self.held(position) else holder

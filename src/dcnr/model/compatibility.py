@@ -22,7 +22,7 @@ from dcnr.model.released import RELEASED, RELEASED_TYPES
 from dcnr.model.types import CATALOGUE, COMMON_KEYS
 
 _PACKAGES_MOST: Final = 8
-"""Largest number of packages for which every combination is tried for a digest: 256 digests take 0.05 s."""
+"""Most installed node type packages for which every subset is hashed to find those behind a catalogue digest: 256 digests take 0.05 s."""
 
 
 # --- capabilities ------------------------------------------------------------------------------------------
@@ -37,7 +37,7 @@ def _key_capability(kind: str, name: str, choice: ConfigValue = None) -> str:
 
 
 def _key_capabilities(kind: str, keys: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
-    """Yields the capabilities for (key, choices) pairs: one per choice, or one for a key without choices."""
+    """Yields the strings by which PNodes announce support for config keys: ``type.key=choice`` per choice, or else ``type.key``."""
     for name, choices in keys:
         yield from [_key_capability(kind, name, choice) for choice in choices] or [_key_capability(kind, name)]
 
@@ -47,18 +47,18 @@ _RELEASED_KEYS: Final = frozenset(
     for kind, entry in RELEASED.items()
     for item in _key_capabilities(kind, ((key["name"], key["choices"]) for key in entry["keys"]))
 )
-"""Capabilities of config keys that are not announced, because every PNode has them."""
+"""Config keys and choices (``type.key=choice``) of DCNR's first release. Every PNode supports them, so none announces them."""
 _RELEASED_REVISIONS: Final = frozenset(_type_capability(name, RELEASED[name]["revision"]) for name in RELEASED_TYPES)
 
 
 def _capabilities(kind: NodeType) -> set[str]:
-    """Returns the capabilities of a node type and its keys. The keys of a package's type follow from the package's version."""
+    """Returns the strings by which a PNode announces a node type and its config keys. A package's version stands for its types' keys."""
     own_keys = () if kind.package else ((key.name, key.choices) for key in kind.keys)
     return {_type_capability(kind.name, kind.revision, kind.package), *_key_capabilities(kind.name, own_keys)}
 
 
 def offered() -> tuple[str, ...]:
-    """Returns the node type capabilities of this process, which a PNode announces."""
+    """Returns the node types, with revisions, and the config keys that this process supports, as the strings that a PNode announces."""
     common = _key_capabilities("*", ((key.name, key.choices) for key in COMMON_KEYS))
     return tuple(
         sorted({*common, *(item for kind in CATALOGUE.values() for item in _capabilities(kind))} - _RELEASED_KEYS)
@@ -66,7 +66,7 @@ def offered() -> tuple[str, ...]:
 
 
 def needed(networks: Iterable[Network]) -> frozenset[str]:
-    """Returns the node type capabilities that these models need, according to this process's catalogue."""
+    """Returns the node types, with this process's revisions, and the config keys that a PNode must support to run these models."""
     needs: set[str] = set()
     for definition in (network.definition for network in networks):
         needs.add(_key_capability("*", "precision", definition.precision))
@@ -87,7 +87,7 @@ def needed(networks: Iterable[Network]) -> frozenset[str]:
 
 
 def catalogue_digest(packages: Iterable[str] | None = None) -> str:
-    """Returns the catalogue digest that DCNR's first release compares, with the types of ``packages`` (default: all installed ones).
+    """Returns the hash of the node types by which DCNR's first release checks compatibility, with those of ``packages`` (default: all).
 
     It changes as soon as one of that release's types has another revision here.
     """
@@ -132,7 +132,7 @@ def _key_description(key: Key) -> dict[str, Any]:
 
 @lru_cache(maxsize=1000)
 def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
-    """Returns the ``installed`` packages that a catalogue digest covers; empty if it also covers other packages or versions."""
+    """Returns the ``installed`` node type packages that went into the hash ``catalogue``; empty if others or other versions did too."""
     revisions = {name: RELEASED[name]["revision"] for name in RELEASED_TYPES}
     sizes = range(len(installed) + 1) if len(installed) <= _PACKAGES_MOST else (0, 1, len(installed))
     for chosen in (chosen for size in sizes for chosen in combinations(installed, size)):
@@ -142,9 +142,9 @@ def _covered(catalogue: str, installed: tuple[str, ...]) -> frozenset[str]:
 
 
 def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
-    """Returns the catalogue digest for a new session's record, and capabilities only if DCNR's first release could not compute it.
+    """Returns a new session's node type requirements for its record: a hash, and a list only if DCNR's first release cannot run the models.
 
-    The digest covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
+    The hash covers the packages that the models use, or all if they use none, which is what PNodes of the first release announce.
     """
     needs = needed(networks)
     packages = {package for package in _packages() if any(item.endswith(f" of {package}") for item in needs)}
@@ -153,9 +153,9 @@ def recorded(networks: Iterable[Network]) -> tuple[str, tuple[str, ...]]:
 
 
 def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
-    """Returns the capabilities that a session needs whose record has ``catalogue`` and ``node_types``.
+    """Returns the node types and config keys that a PNode must support for a session whose record has ``catalogue`` and ``node_types``.
 
-    If a digest does not identify the packages of a model's custom types, the digest itself is required.
+    If the hash ``catalogue`` does not identify the packages of a model's custom types, the hash itself is required.
     """
     if listed := frozenset(node_types):
         return listed
@@ -173,7 +173,7 @@ def required(networks: Iterable[Network], catalogue: str, node_types: Iterable[s
 
 
 def announced(catalogue: str, node_types: Iterable[str]) -> frozenset[str]:
-    """Returns the capabilities of a PNode that announces ``catalogue`` and ``node_types``; empty = it announces neither."""
+    """Returns the node types and config keys that a PNode supports, from the hash and the list that it announced; empty = neither was."""
     if not catalogue:
         return frozenset(node_types)
     listed = set(node_types)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 MARKS = (
-    # The mark of UTF-16 is the beginning of that of UTF-32. Without a mark, the first character is of ASCII.
+    # UTF-32 comes first, because its byte order mark begins with that of UTF-16. Without a mark, the first character must be ASCII.
     *((b"\xff\xfe\x00\x00", "utf-32-le"), (b"\x00\x00\xfe\xff", "utf-32-be")),
     *((b"\xff\xfe", "utf-16-le"), (b"\xfe\xff", "utf-16-be")),
 )

@@ -75,7 +75,7 @@ class InputSpec:
     shape: tuple[int, ...]
     at: Position | None = field(default=None, compare=False)
     column_given: bool | None = field(default=None, compare=False)
-    """Whether the author named the column, for :mod:`dcnr.session.columns`; ``None`` = unknown, as in a stored model. Not hashed."""
+    """Whether the model's author named this input's dataset column, which forbids a fallback; ``None`` = unknown (stored). Not hashed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +97,7 @@ class CostSpec:
     weight: float = 1.0
     at: Position | None = field(default=None, compare=False)
     target_given: bool | None = field(default=None, compare=False)
-    """Whether the author named the target column; ``None`` = unknown, as in a stored model."""
+    """Whether the model's author named this loss's target column, which forbids a fallback; ``None`` = unknown, as in a stored model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

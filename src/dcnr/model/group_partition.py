@@ -1,4 +1,4 @@
-"""Partitions a model into pipeline stages for the machines of a group, which contribute to a data-parallel session as one PNode.
+"""Partitions a model into pipeline stages for a group: machines that pool their memory to act as one data-parallel contributor.
 
 Each machine gets consecutive placement units, so VNodes that share a weight stay together. The machine with the most memory comes first,
 because the first unit of a language model has its embedding and its head. The partition never changes a bit of the result.
@@ -23,20 +23,20 @@ _BISECTIONS = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Capacity:
-    """Memory and compute that one machine of a group offers."""
+    """Memory and compute of one of the machines that split a model among them to act as one data-parallel contributor."""
 
     memory_bytes: int
     threads: int = 1
     gflops: float = 1.0
-    """Speed of all threads together, in GFLOP/s."""
+    """Speed of the machine with all its threads, in GFLOP/s."""
 
 
 def cut(
     network: Network, rooms: Sequence[Capacity], need: Callable[[VNodes, int], int], *, balanced: bool = False
 ) -> list[VNodes] | None:
-    """Returns each machine's VNodes, maybe none; ``None`` = the model does not fit. ``need`` maps (VNodes, threads) to bytes of memory.
+    """Splits a model into pipeline stages: returns each machine's VNodes, maybe none; ``None`` = the model does not fit.
 
-    ``balanced``: equalize the machines' compute times, as far as their memory allows.
+    ``need`` maps (VNodes, threads) to bytes of memory. ``balanced``: equalize the machines' compute times, as far as their memory allows.
     """
     units = network.placement_units()
     members = [[vnode for group in unit for vnode in network.groups[group].vnodes] for unit in units]

@@ -16,7 +16,7 @@ class InferenceMemory:
     """Memory that a replica needs to serve a model, in bytes."""
 
     fixed: int
-    """Bytes for the weights, the interpreter and torch."""
+    """Bytes that a replica needs besides its KV cache: for the weights, the interpreter and torch."""
     text: int
     """Bytes of KV cache for one sequence of the maximum length."""
     least: int

@@ -15,7 +15,7 @@ _TOKENS = re.compile(r"""(?P<comment>(?<![^ \t])#.*)|(?<!\w)(?:"(?:[^"\\]|\\.){0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invisible:
-    """The first invisible character of a line. ``line`` and ``column`` count from 1."""
+    """Location of an invisible character, such as a no-break space, in a YAML or TOML file: the first of its line. Both count from 1."""
 
     line: int
     column: int
@@ -35,7 +35,7 @@ def name_at(text: str, position: int) -> str:
 
 
 def cleaned(text: str, *, in_strings: bool = False) -> tuple[str, list[Invisible]]:
-    """Returns YAML or TOML without invisible characters, and their locations. Comments are kept, and strings unless ``in_strings``."""
+    """Returns YAML or TOML without invisible characters, and where they were. Skips comments, and quoted strings unless ``in_strings``."""
     by_line: dict[int, Invisible] = {}
     lines = text.split("\n")
     for index, line in enumerate(lines):

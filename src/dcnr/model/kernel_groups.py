@@ -1,4 +1,4 @@
-"""Graph algorithms for kernel groups and topological orders, in linear time. Nodes are their positions in the file, which break ties."""
+"""Topological sort, cycle search and kernel groups (nodes computed as one unit). Nodes are their indexes in the file, which break ties."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def find_cycle(count: int, edges: Edges, order: Sequence[int]) -> list[int]:
 
 
 def kernel_pieces(required: Sequence[str | None], edges: Edges) -> list[int]:
-    """Returns each node's kernel group as its smallest position: the connected components of the ``required`` colocation groups."""
+    """Labels each node with the smallest index in its kernel group: the connected nodes that have the same ``required`` colocation group."""
     pieces = UnionFind(len(required))
     for source, target in edges:
         if required[source] is not None and required[source] == required[target]:

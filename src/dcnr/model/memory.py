@@ -27,7 +27,7 @@ class Memory:
     weights: int
     """Bytes of the parameters, and of their copies for nodes that compute in another dtype."""
     gradients: int
-    """Bytes of the gradient accumulators: ``delay`` + 1 per use of each trainable parameter."""
+    """Bytes of the gradient accumulators: one per node that uses a trainable parameter, and as many again per step of update delay."""
     optimizer: int
     snapshot: int
     """Bytes of one copy of weights and optimizer state, for the checkpoint that is being written."""
@@ -105,8 +105,9 @@ def contributor_bytes(
 ) -> int:
     """Estimate the memory of a data-parallel contributor that computes ``threads`` microbatches in parallel.
 
-    It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. A group
-    machine has only ``vnodes``, with ``window`` microbatches in flight; the gradients of waiting ones take one byte per value.
+    It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. If
+    several machines share the model, one has only ``vnodes``, with ``window`` microbatches in flight; waiting ones take a byte per gradient
+    value.
     """
     held, window = network.vnodes if vnodes is None else vnodes, window or threads
     need = memory(network, held, rows=rows, window=window, training=True, weight_gradients="step")
@@ -126,7 +127,7 @@ def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, 
 
 
 def unit_cost(network: Network, unit: Iterable[int]) -> int:
-    """Returns the work per example of the kernel groups ``unit``, in forward matrix multiplication FLOPs, which placement balances."""
+    """Returns the forward cost per example of a part of a model (kernel group indexes), in matmul FLOPs, which placement balances."""
     infos = (network.vnodes[vnode] for group in unit for vnode in network.groups[group].vnodes)
     return sum(info.flops_per_row + ELEMENT_FLOPS * sum(spec.elements for spec in info.inputs) for info in infos)
 

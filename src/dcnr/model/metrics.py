@@ -9,7 +9,7 @@ from dcnr.model.graph import CostSpec, Definition, Node
 from dcnr.model.network import Network
 
 TOP_K: Final = 5
-"""The usual k of a top-k accuracy."""
+"""Default k of the top-k accuracy that is reported for classifiers with many classes."""
 CLASSES_FEW: Final = 10
 """With at most this many classes, only the accuracy is reported by default, because a top-k accuracy says little."""
 LARGEST_EXPONENT: Final = 700.0

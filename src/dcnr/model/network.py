@@ -1,4 +1,4 @@
-"""A validated model with all that follows from its definition: shapes, parameters, ties, kernel groups, gradient edges and segments."""
+"""A validated model with all that follows from its definition: shapes, parameters, tied weights, gradient edges and units of execution."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class VNodeInfo:
 
     node: Node
     position: int
-    """Index in the definition's ``nodes``, which fixes the order of sums over VNodes."""
+    """Index of this VNode in the model's list of nodes, which fixes the order of sums over VNodes."""
     inputs: tuple[TensorSpec, ...]
     outputs: tuple[TensorSpec, ...]
     parameters: tuple[ParameterSpec, ...]
@@ -31,11 +31,11 @@ class VNodeInfo:
     trainable: bool
     """Whether this VNode has parameters of its own that the optimizer updates."""
     group: int
-    """Index of this VNode's kernel group."""
+    """Index of this VNode's kernel group: the VNodes that are always computed as one unit, on one PNode."""
     in_edges: tuple[int | None, ...]
-    """Index of the edge at each input slot; ``None`` = a model input."""
+    """For each input slot of this VNode, the index of the model's edge that feeds it; ``None`` = a model input does."""
     out_edges: tuple[tuple[int, ...], ...]
-    """Indexes of the edges at each output slot, in the file's order, in which their gradients are summed."""
+    """For each output slot of this VNode, the indexes of the edges that read it, in file order, in which their gradients are summed."""
     flops_per_row: int
     """FLOPs of the forward pass per example."""
     activation_bytes_per_row: int
@@ -56,7 +56,7 @@ class KernelGroup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Segment:
-    """A pipeline stage's unit of execution: kernel groups on one host that run as one program.
+    """A pipeline stage's unit of execution: VNodes on one host that run as one program, without waiting for another host in between.
 
     ``host`` is a peer id or (peer, worker). Edges are indexes into the definition's. The compute port passes tensors in the fields' order.
     """
@@ -66,9 +66,9 @@ class Segment:
     vnodes: tuple[VNodeId, ...]
     """The segment's VNodes in the model's topological order."""
     in_edges: tuple[int, ...]
-    """Edges that enter from other segments, ascending."""
+    """Indexes of the model's edges by which this part of a pipeline stage receives activations from other parts, ascending."""
     out_edges: tuple[int, ...]
-    """Edges that leave to other segments, ascending."""
+    """Indexes of the model's edges by which this part of a pipeline stage sends activations to other parts, ascending."""
     inputs: tuple[int, ...]
     """Indexes of the model inputs that this segment reads."""
     costs: tuple[int, ...]
@@ -86,7 +86,8 @@ class Segment:
 
     @property
     def by_reference(self) -> bool:
-        """Whether this segment reads examples from the dataset, so that the session's owner opens its microbatches."""
+        """Whether this segment reads inputs or targets from the dataset, so that the session's owner must tell it each microbatch's
+        examples."""
         return bool(self.inputs or self.costs)
 
 
@@ -98,7 +99,7 @@ class Network:
     definition: Definition
     vnodes: Mapping[VNodeId, VNodeInfo]
     order: tuple[VNodeId, ...]
-    """Topological order in which every kernel group is contiguous."""
+    """All VNodes of the model in a topological order that keeps those of each kernel group (computed as one unit) together."""
     groups: tuple[KernelGroup, ...]
     gradient_edges: frozenset[int]
     """Edges that carry a gradient: they have a floating tensor, lead to a loss, and have a trainable parameter upstream."""
@@ -139,7 +140,8 @@ class Network:
         return tuple(tuple(members) for members in classes.values())
 
     def placement_units(self) -> tuple[tuple[int, ...], ...]:
-        """Partitions the kernel groups, in ascending order, into units that one PNode must host, because of colocation or tied weights."""
+        """Returns the smallest parts of the model that placement can move, as ascending kernel group indexes: colocation and ties bind
+        them."""
         pieces = kernel_groups.UnionFind(len(self.groups))
         first: dict[str, int] = {}
         for group in self.groups:

@@ -27,11 +27,11 @@ HEAD_CHUNK: Final = 1 << 22
 """Logits per chunk of ``Library.head_cross_entropy``: 16 MiB in float32. It affects bits, by which rows are multiplied together."""
 INIT_STD: Final = 0.02
 DIMENSION_MOST: Final = 2**31 - 1
-"""Largest dimension. Tensor libraries use 32-bit indexes in kernels, and a larger number is probably a typing error."""
+"""Limit on the size of a tensor's axis. Tensor libraries use 32-bit indexes in kernels, and a larger number is probably a typo."""
 ELEMENTS_MOST: Final = 2**40
-"""Elements of the largest tensor: more than any machine can hold, and small enough that no product of sizes overflows."""
+"""Limit on a tensor's elements: more than any machine can hold, and small enough that no product of sizes overflows."""
 AXES_MOST: Final = 8
-"""Largest number of axes without the batch axis. Torch's kernels are made for few axes."""
+"""Limit on a tensor's number of axes, without the batch axis. Torch's kernels are made for few axes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,7 +121,7 @@ def zero(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> int:
 # --- arithmetic --------------------------------------------------------------------------------------------
 
 Tensor = Any
-"""A tuple of torch tensors, each with the batch axis first."""
+"""A torch tensor, typed ``Any`` so that describing a model never imports torch. In a kernel's inputs, the batch axis comes first."""
 Tensors = tuple[Tensor, ...]
 Weights = Mapping[str, Tensor]
 """A node's parameters by name, a tied one included."""
@@ -129,7 +129,7 @@ Weights = Mapping[str, Tensor]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """Context of a kernel call: all that it may depend on besides tensors. It follows from the session's record, step and example."""
+    """Context of one call of a node's forward function: all that it may depend on besides inputs and weights, such as seed and step."""
 
     vnode: VNodeId
     settings: Settings
@@ -143,7 +143,7 @@ class Call:
     valid: int = 0
     """Number of targets in the whole step that are not ignored; for losses only."""
     gradient: float = 0.0
-    """Gradient that a loss's value will get if backward follows at once, so that it can fuse forward and backward; 0 = unknown."""
+    """Upstream gradient of a loss node's output, given if backward follows at once, so that the node can fuse both passes; 0 = unknown."""
     ranked: bool = False
     """Whether a classification loss must also return each target's rank (:meth:`Library.ranks`), for the accuracy in an evaluation."""
 
@@ -216,9 +216,9 @@ class Example:
     inputs: tuple[tuple[int, ...], ...] = ((3, 4),)
     """Shape of the sample node's input at each slot, without the batch axis."""
     indexes: int = 0
-    """Exclusive upper bound of integer inputs, such as token ids; 0 = the inputs are floating."""
+    """Exclusive upper bound of a test node's integer inputs, such as token ids; 0 = its inputs are floating."""
     positive: bool = False
-    """Whether the inputs must be probabilities."""
+    """Whether a test node must be fed probabilities instead of arbitrary numbers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -371,12 +371,12 @@ def axis_of(found: TensorSpec, axis: int) -> int:
 
 
 def always(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> bool:
-    """The ``NodeType.by_position`` rule of elementwise types, which never mix positions."""
+    """Says that a node type never mixes sequence positions, so that KV-cached decoding may use it: ``by_position`` of elementwise types."""
     return True
 
 
 def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
-    """The ``NodeType.by_position`` rule of types that mix along the last axis: true unless that is the only axis."""
+    """Whether a node that works along the last axis keeps sequence positions apart (``by_position``): true unless that is its only axis."""
     return len(inputs[0].shape) > 1
 
 
@@ -384,7 +384,7 @@ def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
 
 
 def matrix(settings: Settings, name: str, shape: tuple[int, ...], std_key: str = "init_std") -> ParameterSpec:
-    """A parameter of two or more dimensions, initialised by ``init`` and ``init_std``."""
+    """Declares a parameter of two or more dimensions, initialized as the node's ``init`` and ``std_key`` settings say."""
     return ParameterSpec(
         name=name,
         shape=shape,
@@ -409,7 +409,7 @@ def positions(inputs: Inputs) -> int:
 
 
 def per_element(count: int) -> Count:
-    """Returns the FLOPs estimate of an elementwise type with ``count`` per element. A transcendental function counts as eight."""
+    """Returns a function that estimates a node's FLOPs as ``count`` per input element. A transcendental function counts as eight."""
 
     def flops(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
         return count * sum(spec.elements for spec in inputs)
@@ -423,7 +423,7 @@ def products(_settings: Settings, inputs: Inputs, outputs: Inputs) -> int:
 
 
 def kept_copies(count: int) -> Count:
-    """Returns the ``kept`` estimate of a type that saves ``count`` times its first input for backward."""
+    """Returns a function that estimates a node's bytes saved for backward (``NodeType.kept``) as ``count`` times its first input."""
 
     def kept(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
         return count * inputs[0].bytes

@@ -76,7 +76,7 @@ def inferred(kind: NodeType) -> tuple[str, ...]:
 
 
 def parameters(kind: NodeType) -> tuple[str, str]:
-    """The parameters of the first example with their shapes, and further ones of other examples."""
+    """Lists a node type's parameters for its documentation: those of its first example with shapes, and the names that other examples add."""
     first, *others = (worked_out(kind, example).parameters for example in kind.examples)
     named = [spec.name for spec in first]
     more = [spec.name for specs in others for spec in specs if spec.name not in named]
@@ -88,7 +88,7 @@ def inputs(kind: NodeType) -> str:
 
 
 def yaml_example(kind: NodeType) -> str:
-    """The first example as an entry of ``nodes`` in a model file."""
+    """Formats a node type's first example as an entry of ``nodes`` in a model file, for its documentation."""
     shown = worked_out(kind, kind.examples[0])
     config = ", ".join(f"{name}: {_plain(value)}" for name, value in shown.config.items())
     return "\n".join(
@@ -126,7 +126,7 @@ def common_data() -> list[dict[str, object]]:
 
 
 def as_markdown(kinds: Iterable[NodeType]) -> str:
-    """The complete reference as Markdown."""
+    """Returns the documentation page of these node types as Markdown."""
     listed = tuple(kinds)
     overview = [
         "| type | aliases | input -> output | purpose |",
@@ -177,7 +177,7 @@ def _key_data(key: Key) -> dict[str, object]:
 
 
 def _cell(text: str) -> str:
-    """Escape bars, which would end the cell, and stars, which would start an emphasis."""
+    """Escape text for a Markdown table: bars, which would end the cell, and stars, which would start an emphasis."""
     return text.replace("|", "\\|").replace(" * ", " \\* ")
 
 

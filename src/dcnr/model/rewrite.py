@@ -24,7 +24,7 @@ from dcnr.model.node_type import ParameterSpec
 from dcnr.model.types import COMMON_KEYS
 
 TRAINING = ("attention_heads", "tied_head")
-"""Rewrites that apply to training, in the order in which they run."""
+"""Names of the graph rewrites (node fusions) that are applied to a model for training, in the order in which they run."""
 SERVING = ("attention_heads",)
 
 T = TypeVar("T")
@@ -123,7 +123,7 @@ def _source(network: Network, info: VNodeInfo) -> VNodeInfo | None:
 
 
 def _stacked(network: Network, stack: VNodeId) -> tuple[VNodeId, ...]:
-    """Sources of a stack's inputs, in slot order."""
+    """Returns the nodes whose outputs a ``stack`` (concatenation) node joins, in slot order."""
     edges = (edge for edge in network.vnodes[stack].in_edges if edge is not None)
     return tuple(network.definition.edges[edge].source for edge in edges)
 
@@ -159,7 +159,7 @@ def _attention_heads(network: Network) -> _GraphEdit:
             nodes[head.node.id] = None
             (index,) = head.in_edges
             assert index is not None
-            # The first head's edge goes to the whole; the others' slots, or readings of one slot, end.
+            # The first head's input edge now feeds the fused node; those of the other heads are deleted.
             first = replace(network.definition.edges[index], target=node.id, target_slot=0)
             edges[index] = first if number == 0 else None
     return _GraphEdit(nodes=nodes, edges=edges)

@@ -16,7 +16,7 @@ from dcnr.model.network import Network
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFigures:
-    """Figures of VNodes on one host: one, a kernel group, or the model. Memory is not additive: a host also holds received tensors."""
+    """Parameters, FLOPs and memory of some VNodes if one host has them alone. Memory is not additive: a host also holds received tensors."""
 
     vnodes: tuple[VNodeId, ...]
     parameters: int
@@ -40,9 +40,9 @@ class Figures:
     total: HostFigures
     tokens_per_row: int
     vnodes: tuple[HostFigures, ...]
-    """Figures of each VNode alone, in the file's order."""
+    """Parameters, FLOPs and memory of each VNode of the model if it is hosted alone, in the file's order."""
     groups: tuple[HostFigures, ...]
-    """Figures of each kernel group, by index."""
+    """Parameters, FLOPs and memory of each kernel group (VNodes that are computed as one unit), by index."""
     edges: tuple[EdgeFigures, ...]
     """Traffic of each edge, in the file's order."""
 
@@ -58,7 +58,7 @@ def tokens_per_row(network: Network) -> int:
 
 
 def figures(network: Network, *, rows: int, window: int, optimizer: str, momentum: float) -> Figures:
-    """Compute a model's figures for ``window`` in-flight microbatches of ``rows`` examples, with the session's optimizer."""
+    """Compute a model's parameters, FLOPs, memory and traffic for ``window`` in-flight microbatches of ``rows`` examples."""
 
     def part(vnodes: Iterable[VNodeId]) -> HostFigures:
         members = tuple(vnodes)

@@ -16,7 +16,7 @@ from dcnr.model.node_type import INIT_STD
 
 
 def _part(block: int, name: str) -> tuple[str, str]:
-    """Returns the name of a block's kernel group, and the prefix of its node ids, which is the block's name alone."""
+    """Returns the colocation group's name for the attention or feed-forward half of a decoder block, and the prefix of its node ids."""
     return f"block_{block}_{name}", f"block_{block}"
 
 

@@ -25,7 +25,7 @@ from dcnr.model.node_type import (
 from dcnr.model.released import RELEASED_NAMES
 
 OPTIMIZER_KEYS: Final = ("optimizer", "lr_scale", "weight_decay", "trainable", "init", "init_std", "output_init_std")
-"""Config keys that only the holder of a weight may have, not a node that is tied to it."""
+"""Config keys for training and initializing a weight. Only the node that owns it may have them, not one that is tied to it."""
 
 COMMON_KEYS: Final[tuple[Key, ...]] = (
     Key(
@@ -75,11 +75,11 @@ COMMON_KEYS: Final[tuple[Key, ...]] = (
     Key(name="tie_weight_alias", kind="str", about="Use the weight of the VNode with this `shared_weight_alias`."),
 )
 ALIKE_LENGTH_MOST: Final = 64
-"""Longest name for which a similar one is searched, because the work grows with the square of the length."""
+"""Longest unknown name that gets a "did you mean" suggestion, because the search's work grows with the square of the length."""
 COMPARED_MOST: Final = 50
-"""Number of known names, those with the most similar letters, that are compared in detail."""
+"""Number of candidates for a "did you mean" suggestion, those with the most similar letters, that are compared in detail."""
 PROBLEM_MOST: Final = 1000
-"""Maximum length of one problem's message. The middle of a longer one is left out."""
+"""Maximum characters of one validation error of a model. The middle of a longer one is left out."""
 NAMED_MOST: Final = 20
 """Limit on the nodes shown for a cycle, and on the unknown names that get a suggestion. A hostile file could have thousands."""
 KEYS_MOST: Final = 64

@@ -30,7 +30,7 @@ class Permission:
     """Allowlist of data hosts and buckets, set by the operator of this process with ``--data-from``."""
 
     hosts: frozenset[str] = frozenset()
-    """Entries ``HOST`` or ``HOST:PORT`` may resolve to a private address; ``s3://BUCKET`` may be read for others with our credentials."""
+    """Allowlist of data sources: a ``HOST`` or ``HOST:PORT`` may have a private address; ``s3://BUCKET`` may be read for other peers."""
     only: bool = False
     """Whether unlisted hosts are refused, even public ones. A host with a private address then needs name and address in ``hosts``."""
 
@@ -46,7 +46,7 @@ class Permission:
         return self.names(parts.hostname, parts.port or PORTS[parts.scheme])
 
     def check_host(self, uri: str, host: str, port: int) -> None:
-        """Check a host before its name is resolved. Raises :class:`Refused`."""
+        """Raises :class:`Refused` if only listed data hosts are allowed and this one is not listed. Called before its name is resolved."""
         if self.only and not self.names(host, port):
             raise Refused(f"{uri}: this machine does not allow {host}: --data-from {quote(host)} does")
 
@@ -57,9 +57,9 @@ class Permission:
             raise Refused(f"{uri}: this machine does not allow this bucket: --data-from {quote(bucket)} does")
 
     def check_address(self, uri: str, host: str, port: int, address: str) -> None:
-        """Check an address of a host. Raises :class:`Refused` for one that is not public, unless the host was named."""
+        """Raises :class:`Refused` if a data host resolved to a non-public address, unless the host (with ``only``: the address) is listed."""
         kind = special(address)
-        # Where all hosts must be named, the name alone does not allow that it leads into this machine's network one day.
+        # In strict mode the address itself must be listed: a listed name might later resolve into this machine's network.
         needed = address if self.only else host
         if kind and not self.names(needed, port):
             subject = address if host == address else f"{host} has the address {address}, which"

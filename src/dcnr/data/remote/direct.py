@@ -55,11 +55,12 @@ class DirectTransfer:
         self._reader = RowReader(self._object, RemoteTables(read, self._held_out, folder, limits), limits)
         self._manifests: OrderedDict[str, Manifest] = OrderedDict()
         self._peer: PeerId | None = None
-        """The orchestrator that asked for rows most recently. Any orchestrator can serve any dataset."""
+        """The orchestrator named in the latest request for rows, from which manifests and dataset objects are fetched. Any one can serve
+        them."""
         self._avoided: dict[str, float] = {}
         """Per dataset whose direct read failed, the event loop time until which only the data service is used."""
         self._late: dict[str, asyncio.Task[list[ColumnData] | None]] = {}
-        """Per dataset, the direct read that timed out and continues in the background."""
+        """Per dataset, the read from its web server that timed out and continues in the background. The data service is used until it ends."""
 
     async def rows(self, peer: PeerId, ref: RowsRef) -> tuple[TensorRef, ...]:
         self._peer = peer
@@ -78,7 +79,8 @@ class DirectTransfer:
         self._avoided[dataset] = asyncio.get_running_loop().time() + self._limits.replica_holder_distrust_s
 
     async def _in_time(self, ref: RowsRef) -> list[ColumnData] | None:
-        """Read rows directly, with a timeout. ``None`` if their server is not allowed, or if they do not arrive in time."""
+        """Read a microbatch's rows from the table's web server, bypassing the data service; ``None`` = the server is not allowed or too
+        slow."""
         reading = asyncio.create_task(self._read(ref))
         try:
             await asyncio.wait({reading}, timeout=self._limits.direct_timeout_s)

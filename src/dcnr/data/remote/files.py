@@ -40,15 +40,15 @@ class Files:
     train: Sequence[str | Path]
     validation: Sequence[str | Path]
     unused: Sequence[str]
-    """Names of the files of the split ``test``, if there is also one for validation."""
+    """Names of a dataset's ``test`` files that are not used. They are the validation data only if there is no validation split."""
     uris: Mapping[str, str]
-    """Source URI by local copy, for files whose server supports range requests and whose URI has no query, which could be a secret."""
+    """URI of each downloaded file by local path, to refer to it instead of storing it. Only with range requests and no (secret) query."""
     name: str
     """Default name of the dataset, if the first source is a URI or a folder of ``datasets``; otherwise empty."""
 
 
 class Sources:
-    """Opens URIs, and folders in the layout of ``datasets``."""
+    """Opens a user's data sources: files on web servers and in S3 buckets, and folders in the layout of the ``datasets`` library."""
 
     def __init__(self, permission: Permission, buckets: Callable[[], Buckets], limits: Limits) -> None:
         """``buckets`` creates the S3 reader lazily, because its library takes 20 MB."""
@@ -185,7 +185,7 @@ class Sources:
             )
 
     def _copied(self, source: RemoteFile, copy: Path) -> Iterator[int]:
-        """Copy a file, and yield the size of each part."""
+        """Download a remote file to ``copy``, and yield the size of each chunk written, for progress."""
         if source.size == 0:
             raise InvalidData(f"{source.uri}: empty")
         arrived = 0
@@ -275,7 +275,7 @@ def _write_parquet(path: Path, copy: Path, name: str) -> None:
     copy.parent.mkdir(parents=True, exist_ok=True)
     try:
         with pyarrow.memory_map(str(path)) as file:
-            # ``datasets`` writes streams; other programs write files, which start with their name.
+            # ``datasets`` writes Arrow's stream format; other programs write its file format, which starts with this magic number.
             is_file = file.read(6) == b"ARROW1"
             file.seek(0)
             reader: Any = ipc.open_file(file) if is_file else ipc.open_stream(file)

@@ -22,7 +22,7 @@ from dcnr.session.origin import BLOCK_BYTES, Origin, OriginFile
 
 
 def in_place(prepared: PreparedDataset, files: Files) -> PreparedDataset | None:
-    """Returns ``prepared``, made from the downloads ``files``, without its rows, which the data service then reads from their URIs.
+    """Returns a variant of the dataset ``prepared`` that refers to the URIs of its downloaded ``files`` instead of storing their rows.
 
     ``None`` unless all files are parquet, on servers with range requests, without a query in the URI, and no value was converted.
     """
@@ -63,7 +63,7 @@ def _described(copy: Path, uri: str) -> OriginFile:
 
 
 def _reproduced(manifest: Manifest, copies: Mapping[str, Path], bits: bytes) -> bool:
-    """Whether the data service's method reproduces every shard's hash from the files."""
+    """Whether building the dataset's shards from the parquet files, as the data service will, gives the hashes in the manifest."""
 
     def read(uri: str, _: int, start: int, length: int) -> bytes:
         with copies[uri].open("rb") as file:

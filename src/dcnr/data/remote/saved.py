@@ -21,9 +21,10 @@ Read = Callable[[str], bytes | None]
 
 
 def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
-    """Maps names that sort in row order to the files of the dataset saved in ``folder``, or in its subfolder ``place``; empty if none.
+    """Lists the arrow files that ``save_to_disk`` wrote to ``folder`` (subfolder ``place``), keyed by names that sort in row order.
 
-    Raises :class:`InvalidData` if a split is missing, or if the rows are a selection that only the library can read.
+    Empty if no dataset was saved there. Raises :class:`InvalidData` if a split is missing, or the rows are a selection only the library
+    reads.
     """
     if alone := _shards(folder, read, place):
         return alone
@@ -40,9 +41,9 @@ def saved_files(folder: str, read: Read, place: str = "") -> dict[str, str]:
 
 
 def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
-    """Maps names to files as :func:`saved_files` does, dropping stray files beside a saved dataset. Other files map to themselves.
+    """Filters a folder's file ``names``: of a dataset saved by ``save_to_disk``, only the files that its metadata lists remain.
 
-    Raises :class:`InvalidData` if a file of a saved dataset is missing.
+    They are keyed as by :func:`saved_files`, other files by their own names. Raises :class:`InvalidData` if a listed file is missing.
     """
     files = {name: name for name in names}
     if not any(name.endswith(".arrow") for name in files):
@@ -50,7 +51,7 @@ def belonging(folder: str, names: Iterable[str], read: Read) -> dict[str, str]:
     existing = frozenset(files)
     for name in sorted(existing, key=lambda name: (name.count("/"), name)):
         place = name[: name.rfind("/") + 1]
-        # A description below a saved dataset has been left out.
+        # A metadata file inside a saved dataset has been dropped from ``files`` already.
         if name not in files or name[len(place) :] not in (STATE, SPLITS):
             continue
         saved = saved_files(folder, read, place)
@@ -91,7 +92,7 @@ def below(folder: str | Path) -> Read:
 
 
 def _shards(folder: str, read: Read, place: str) -> dict[str, str]:
-    """The files that a ``state.json`` names."""
+    """Returns the arrow files of a saved Hugging Face dataset that its ``state.json`` lists, keyed by names that sort in row order."""
     state = read(place + STATE)
     if _listed(state, "_indices_data_files"):
         raise InvalidData(

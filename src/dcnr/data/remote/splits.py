@@ -26,13 +26,13 @@ _SPLITS = {
 _NUMBERED = re.compile(r"(?:.*[-_.])?([a-z]+)-(\d{5})-of-(\d{5})(?:-[0-9a-f]+)?")
 _NOTES = ("license", "notice", "readme", "requirements")
 _TOGETHER = ({"parquet", "arrow"}, {"parquet", "table"}, {"JSON Lines"}, {"text"})
-"""Kinds of files that may be one dataset."""
+"""Sets of file kinds that may be mixed in one dataset's splits."""
 _DESCRIPTIONS = ("dataset_info.json", "dataset_dict.json", "state.json")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Splits:
-    """File names per split. ``unused``: the files of the split ``test``, if there is also one for validation."""
+    """File names of a dataset's training and validation splits. ``unused``: its ``test`` files, if it also has a validation split."""
 
     train: tuple[str, ...]
     validation: tuple[str, ...]
@@ -40,7 +40,7 @@ class Splits:
 
 
 def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Splits | None:
-    """Find the splits among the names of all files below ``folder``; ``None`` if the names do not indicate them.
+    """Assign the files below ``folder`` to training and validation by their names; ``None`` if the names do not indicate splits.
 
     Raises :class:`InvalidData` for a missing shard, unless the user has ``selected`` the files; :class:`UsageError` for several datasets.
     """
@@ -79,7 +79,7 @@ def splits(folder: str, names: Sequence[str], *, selected: bool = False) -> Spli
 
 
 def _split_of(path: PurePosixPath) -> tuple[str, str]:
-    """The split of a file, empty if there is none, and the folder of its dataset."""
+    """Returns the split (train, validation, test or '') that a data file's path indicates, and the folder of its dataset."""
     for folder in path.parents:
         if folder.name != "data" and (split := _SPLITS.get(folder.name.lower())):
             return split, str(folder.parent)
@@ -104,7 +104,7 @@ def _is_note(name: str) -> bool:
 
 
 def _check_complete(folder: str, name: str, numbered: re.Match[str], shards: frozenset[str]) -> None:
-    """Check that the shard before this one exists, or for the first one the last."""
+    """Raises :class:`InvalidData` if the file before one named like ``train-00003-of-00008`` (for the first: the last) is missing."""
     number, count = int(numbered[2]), int(numbered[3])
     before = (number or count) - 1
     start = name.rfind(f"-{numbered[2]}-of-")

@@ -46,9 +46,9 @@ _MALFORMED = (
 )
 """Errors that libraries raise for untrusted parquet files: damaged pages, wrong sizes, columns of another kind."""
 _BITS_AT_ONCE = 1 << 16
-"""Bytes of the held-out bitmap that are unpacked at a time."""
+"""Bytes unpacked at a time from the bitmap that marks a table's validation rows, to bound memory."""
 HeldOut = Callable[[str], Awaitable[bytes]]
-"""Reads the bitmap of held-out rows (:class:`Origin`) by its sha256."""
+"""Callback that loads, by its sha256, the bitmap that marks a remote table's validation rows (:class:`Origin`)."""
 
 
 class RemoteTables:
@@ -106,7 +106,7 @@ class RemoteTables:
             making.exception()  # Perhaps nobody waits for it any more.
 
     async def probe(self, manifest: Manifest, columns: Sequence[Column]) -> None:
-        """Test-read one row group per column, for as long as a client waits. Raises :class:`InvalidData`, and as :meth:`shard`."""
+        """Test-read one row group per column of a remote table while the client waits. Raises :class:`InvalidData`, and as :meth:`shard`."""
         assert manifest.origin is not None
         loop = asyncio.get_running_loop()
         end = loop.time() + self._limits.request_timeout_s / 2
@@ -148,7 +148,7 @@ class RemoteTables:
                 logger.warning("dataset %r, attempt %d of %d: %s", manifest.name, attempt, _ATTEMPTS, error)
                 if attempt == _ATTEMPTS:
                     if isinstance(error, Unavailable):
-                        # The reader repeats the request for some time.
+                        # On this error the PNode that asked for the rows retries for some time.
                         raise StoreUnavailable(str(error)) from error
                     raise
             await asyncio.sleep(self._limits.store_retry_s)
@@ -181,7 +181,7 @@ class ShardSpan:
 
 
 def runs(manifest: Manifest) -> Iterator[tuple[ShardSpan, ...]]:
-    """The shards of each column and split, in order."""
+    """Yields, for each split and column of a dataset, its shards in order, with the rows that each holds."""
     for name in ("train", "validation"):
         for column, shards in zip(manifest.stored, manifest.split(name).shards, strict=True):
             starts = accumulate((shard.count for shard in shards), initial=0)
@@ -215,7 +215,8 @@ class ShardMaker:
     def neighbours(
         self, run: Sequence[ShardSpan], at: int, known: Callable[[Sha256], bool]
     ) -> Iterator[tuple[ShardSpan, bytes]]:
-        """Yields the shards around ``run[at]``, the last one built, that need no further download. ``known`` ones are skipped."""
+        """Yields the shards next to the one just built (``run[at]``) that its row groups also contain, with their bytes, except ``known``
+        ones."""
         here = sum(map(len, self._groups.values()))
         for side in (range(at + 1, len(run)), range(at - 1, -1, -1)):
             needed = run[at].count
@@ -269,7 +270,7 @@ class ShardMaker:
 
 
 def read_some(blocks: BlockCache, origin: Origin, column: Column, limits: Limits) -> None:
-    """Read the first row group of a column. Raises the errors of :meth:`ShardMaker.make`."""
+    """Test that a column of a remote table is readable, by reading its first row group. Raises the errors of :meth:`ShardMaker.make`."""
     file = origin.train[0]
     for _ in _row_groups(BlockFile(blocks, file, origin.block_bytes), file, column, 0, 1, limits):
         pass
@@ -278,7 +279,7 @@ def read_some(blocks: BlockCache, origin: Origin, column: Column, limits: Limits
 def chosen_rows(
     bits: bytes, held_out: bool, first: int, count: int, at_once: int = _BITS_AT_ONCE
 ) -> tuple[int, NDArray[np.bool_]]:
-    """Locates ``count`` rows of a split, from its row ``first``, in the whole table: returns the first table row and a mask from there."""
+    """Locates ``count`` training or validation rows, from number ``first``, by the bitmap ``bits``: returns a table row and a mask from it."""
     at = seen = 0
     begin = -1
     parts: list[NDArray[np.bool_]] = []

@@ -149,7 +149,7 @@ class Web:
         raise Unavailable(f"{where}: the server redirects more than {_REDIRECTS_MOST} times")
 
     def _connected(self, parts: SplitResult, where: str) -> http.client.HTTPConnection:
-        """Connect to an address of the host, after checking that all of its addresses are allowed."""
+        """Open an HTTP(S) connection to a URI's host, after checking that all addresses to which it resolves are allowed (against SSRF)."""
         host = parts.hostname or ""
         port = parts.port or PORTS[parts.scheme]
         self._permission.check_host(where, host, port)

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from shlex import quote
 
 SHOWN_GROUPS = 4
-"""Number of groups of similar labels that are listed."""
+"""Maximum number of groups of similarly spelled class labels that a note to the user lists."""
 _NUMBER = r"[+\-\u2212]?\s?[0-9][0-9.,'\u2019 \u00a0\u202f]*"
 _CURRENCY = r"(?:[$\u00a2\u00a3\u00a5\u20a0-\u20bf]|USD|EUR|GBP|CHF|JPY|CNY|INR)"
 _UNIT = r"(?:[kmc\u00b5\u03bc]?(?:m|g|l|L|s|V|A|W|Pa)[\u00b2\u00b3]?|[kM]?Hz|[kMGT]i?B|min|h|km/h|mph|lbs?|oz|ft|in|\u00b0[CF]?)"
@@ -27,11 +27,11 @@ _CHANGES = (
         "write dates and times as numbers, such as days since the first one",
     ),
 )
-"""Patterns of formatted numbers that cannot be parsed, each with advice. Classes are no remedy: 9% would sort after 10%."""
+"""Patterns of table cells such as ``9%`` or ``$5``, each with advice to make it a number. As class labels, 9% would sort after 10%."""
 
 
 def change(text: str) -> str:
-    """Returns advice that makes ``text`` parse as a number; '' if it is a word."""
+    """Returns advice on rewriting a table cell such as ``9%`` so that it parses as a number; '' if it resembles no number."""
     return next((advice for pattern, advice in _CHANGES if re.fullmatch(pattern, text.strip())), "")
 
 

@@ -19,7 +19,7 @@ from dcnr.data.tables.dialect import Dialect
 
 BLOCK_BYTES = 4 << 20
 EXAMINED_CHARACTERS = 4 << 20
-"""Characters in which quotation marks are examined at once."""
+"""Characters of a csv file that are read at a time to check its quoting, before pyarrow may parse it."""
 _WHOLE, _REAL, _SPACE, _OTHER = range(4)
 
 
@@ -32,7 +32,7 @@ def _kinds(decimal: str) -> NDArray[np.uint8]:
 
 
 def read(path: Path, dialect: Dialect, columns: Mapping[int, Cells | Labels]) -> bool:
-    """Add all data rows to ``columns``. Returns False if the file has errors or unusual quoting, so that Python's reader must be used."""
+    """Parse a csv file with pyarrow into the accumulators ``columns``. False = errors or unusual quoting: use Python's reader instead."""
     if dialect.quoted and not _quotes_are_usual(path, dialect):
         return False
     names = [str(place) for place in range(len(dialect.header))]
@@ -61,7 +61,7 @@ def _quotes_are_usual(path: Path, dialect: Dialect) -> bool:
     borders = np.zeros(256, dtype=np.bool_)
     borders[list(f'{dialect.separator}\r\n"'.encode())] = True
     inside = False
-    # The byte before those that are examined, and then also the last one, whose neighbour is in the next block.
+    # The last two bytes of a block are carried over, so that each quote's neighbors on both sides can be examined.
     rest = b"\n"
     with path.open(newline="", encoding=dialect.encoding) as file:
         for text in chain(iter(partial(file.read, EXAMINED_CHARACTERS), ""), "\n"):
@@ -107,7 +107,7 @@ def _text(values: Any, position: int) -> str:
 
 
 def _trimmed(values: Any, kinds: NDArray[np.uint8]) -> tuple[Any, int]:
-    """Remove surrounding spaces. Returns the cells and their kind."""
+    """Strips the spaces around a column's cells. Returns them, and the widest class of their characters: integer, real, space or other."""
     kind = _kind(values, kinds)
     if kind < _SPACE:
         return values, kind

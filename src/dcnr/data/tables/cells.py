@@ -64,18 +64,18 @@ class Cells:
         self.shows_decimal = False
         """Whether some value in this column proves that the point or comma is a decimal mark."""
         self._thousands = 0
-        """Number of cells whose point or comma may be a thousands separator."""
+        """Number of this csv column's cells such as ``1.234``, whose point or comma may be a decimal mark or a thousands separator."""
         self._has_large = False
-        """Whether there are numbers of a thousand or more without a separator."""
+        """Whether this csv column has a number of 1000 or more without a thousands separator, which suggests that ``1.234`` is a fraction."""
         self.repeats_name = False
-        """Whether a cell contains the name of the column."""
+        """Whether a cell of this csv column equals its name, a sign that the header is repeated or is really a row of data."""
         self._first: dict[str, Cell] = {}
-        """First cell of each kind of problem (missing, text, rounded, ...), for messages."""
+        """This csv column's first cell with each kind of problem (missing, text, rounded, ...), to name in an error message."""
 
     # --- reading -------------------------------------------------------------------------------------------
 
     def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
-        """Add the cells of some rows, with their lines if known."""
+        """Parse a batch of this csv column's cells into numbers, and append them. ``lines``: their line numbers for errors, if known."""
         characters = set("".join(texts))
         try:
             # Python would accept 1_000 and digits of other scripts, which other programs do not.
@@ -92,7 +92,7 @@ class Cells:
     def add_numbers(
         self, values: NDArray[Any], text_of: Callable[[int], str], lines: Sequence[int] | None = None
     ) -> None:
-        """Add cells that are parsed already: int64 if all are integers, else float64."""
+        """Append numbers that were parsed already (int64 or float64) to this csv column. ``text_of`` gives a cell's text by its index."""
         self._counts["numbers"] += len(values)
         self._real |= values.dtype == np.float64
         self._keep(values, text_of, lines)
@@ -163,7 +163,7 @@ class Cells:
             for position in map(int, np.flatnonzero(positions)):
                 entry = cell(position)
                 digits = DIGITS.fullmatch(entry[1].replace(self._decimal, "."))
-                # Numbers such as 1e11 are measured, not counted.
+                # A number written like 1e11 is a measurement, not an exact integer, so it may be rounded.
                 if digits and (dtype == "float32" or int(digits[1]) != int(values[position])):
                     self._first[f"rounded {dtype}"] = entry
                     # What float64 does not represent, float32 does not either.
@@ -171,7 +171,7 @@ class Cells:
                     break
 
     def _add_slowly(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
-        """Add cells that are not all plain numbers."""
+        """Parse csv cells one by one and append them: the slow path for batches with missing values, booleans, decimal commas or text."""
         known: dict[str, tuple[str, float]] = {}
         values: list[float] = []
         missing: list[int] = []
@@ -231,7 +231,8 @@ class Cells:
 
     @property
     def text(self) -> str | None:
-        """A sample value if most of the column is text; '' if the column is empty; ``None`` if it is numeric."""
+        """One of this csv column's cells if most are text, to show why it is left out; '' if the column is empty; ``None`` if it is
+        numeric."""
         if self._counts["texts"] > self._counts["numbers"] + self._counts["booleans"]:
             return self._first["texts"][1]
         empty = self._rows and not any(self._counts.values()) and not self._first.keys() & {"ambiguous", "infinite"}
@@ -256,7 +257,8 @@ class Cells:
         return mask
 
     def check(self, missing_allowed: bool) -> None:
-        """Raises :class:`InvalidData` for the first cell that is not a number."""
+        """Raises :class:`InvalidData` if this csv column has a cell that is no number, or is missing or infinite without
+        ``missing_allowed``."""
         hint = (
             f"(`dcnr data add --without {quote(self._column)}` leaves the column out, {numbering(self._name)}; "
             "remove a row that is no data, such as a total)"
@@ -292,7 +294,7 @@ class Cells:
         return self._rows
 
     def take(self, dtype: str, exact: bool) -> NDArray[Any]:
-        """Returns all values and frees them here. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
+        """Returns and frees this csv column's values. Raises :class:`InvalidData` if one exceeds ``dtype`` or, with ``exact``, is rounded."""
         if cell := self._first.get(f"beyond {dtype}"):
             raise InvalidData(f"{self._place(cell)}: {cell[1]} is beyond {dtype}")
         if exact and dtype != "int64" and (cell := self.rounded(dtype)):
@@ -322,10 +324,10 @@ class Labels:
         self._numbers: dict[str, int] = {}
         self._pieces: list[NDArray[np.int64]] = []
         self._first: dict[str, Cell] = {}
-        """The first cell without a label, and the first one that has the name of the column."""
+        """First cells of a class column that are ``missing`` or equal the column's ``name`` (a repeated header), for error messages."""
 
     def add(self, texts: Sequence[str], lines: Sequence[int] | None) -> None:
-        """Add the cells of some rows, with their lines if known. Raises :class:`InvalidData` for too many classes."""
+        """Append a batch of a class column's cells, with line numbers if known. Raises :class:`InvalidData` for too many different labels."""
         numbers = self._numbers
         known = len(numbers)
         piece = [numbers.setdefault(text.strip(), len(numbers)) for text in texts]

@@ -28,7 +28,7 @@ def sources(
     text: Mapping[str, str] | None = None,
     alone: Collection[str] = (),
 ) -> dict[str, list[str]]:
-    """Resolves each combined column of ``columns`` to its source columns among ``names``, in order.
+    """Resolves each entry of ``columns``, a model input made of several table columns, to these columns among ``names``, in order.
 
     Ranges skip ``text`` (text columns, each with a sample value), ``alone`` (columns that something else reads) and columns that another
     entry names explicitly, which are probably the target. Raises :class:`InvalidData` if a column is missing or contains text.

@@ -37,7 +37,7 @@ from dcnr.model.types import fewer
 from dcnr.session.dataset import listed
 
 ARROW_BYTES = 1 << 20
-"""Files from this size on are read by pyarrow. For smaller ones, loading it takes longer than reading them."""
+"""Size from which csv files are read by pyarrow. For smaller ones, importing it takes longer than reading them."""
 ROWS_AT_ONCE = 4096
 ELEMENT = re.compile(r"(.+)\.([0-9]+)")
 
@@ -87,10 +87,10 @@ def _read(path: Path, dialect: Dialect, options: TableOptions) -> Contents:
 
 
 def _grouped(path: Path, dialect: Dialect, classes: Collection[str]) -> dict[str, list[int]]:
-    """Maps each column to the positions of its elements in order, and '' to those of columns without a name.
+    """Maps each dataset column to the indexes of the csv columns that form it, in order, and '' to those of columns without a name.
 
-    ``x.0``, ``x.1``, ... are the elements of one column ``x`` if they are numbered from 0 without gaps. They are columns of
-    their own if there is a column ``x``, too, or if one of them has ``classes``, which belong to one column each.
+    ``x.0``, ``x.1``, ... are the elements of one column ``x`` if they are numbered from 0 without gaps. They are columns of their own if
+    there is a column ``x``, too, or if one of them has ``classes``, which belong to one column each.
     """
     header = dialect.header
     names = list(filter(None, header))
@@ -172,7 +172,7 @@ def _columns(
 
 
 def _read_lines(path: Path, dialect: Dialect, columns: Mapping[int, Column]) -> str:
-    """Read the rows with Python's csv reader. Returns a note about multi-line cells, or ''.
+    """Parse a csv file's rows into the accumulators ``columns`` with Python's reader. Returns a note about multi-line cells, or ''.
 
     Raises :class:`AnotherDialect` if such cells, or errors, only show that the file does not use quoting.
     """

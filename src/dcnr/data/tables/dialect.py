@@ -17,9 +17,9 @@ from dcnr.dataservice.file_kinds import POINTED, POINTER
 from dcnr.errors import InvalidData
 
 SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "vertical bars"}
-"""The separators that are detected, with their names."""
+"""The column separators that are detected in csv files, with their names for messages."""
 LINES = 100
-"""Number of leading lines from which the dialect is detected."""
+"""Number of leading lines of a csv file from which its separator and header are detected."""
 LINE_CHARACTERS_MOST = 16 << 20
 """Maximum line length: longer lines do not belong to a table, and would take unbounded memory."""
 TITLES_MOST = 20
@@ -58,10 +58,10 @@ class Dialect:
     header: tuple[str, ...]
     lines: int
     titles: int = 0
-    """Number of rows above the header."""
+    """Number of title rows above a csv file's header, which are skipped."""
     decimal: str = "."
     certain: bool = False
-    """Whether ``decimal`` is known from other files of the dataset, not guessed."""
+    """Whether a csv file's decimal mark is known from other files of the dataset, not guessed."""
     quoted: bool = True
     """Whether quotation marks can enclose a cell. Otherwise they are text like all other characters."""
 
@@ -136,7 +136,7 @@ def rows_of(lines: Iterable[str], separator: str, *, strict: bool = False, quote
 
 
 def quotes_are_text(path: Path, dialect: Dialect) -> bool:
-    """Whether a file does not use quotation marks: without them, every line is a complete row."""
+    """Whether quotation marks in a tab- or bar-separated file are plain text: read that way, every line is a complete row."""
     if not dialect.quoted or dialect.separator not in UNQUOTED or len(dialect.header) == 1:
         return False
     with path.open(newline="", encoding=dialect.encoding) as file:
@@ -159,7 +159,7 @@ def _rows(lines: Sequence[str], separator: str) -> list[Row]:
 
 
 def _consistency(rows: Sequence[Row]) -> float:
-    """The share of rows that have the most frequent number of fields; 0 if that is a single field."""
+    """Scores a candidate csv separator: the share of rows with the most frequent number of fields; 0 if that is a single field."""
     if not rows:
         return 0.0
     fields, count = Counter(len(cells) for _, cells in rows).most_common(1)[0]

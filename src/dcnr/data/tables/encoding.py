@@ -44,7 +44,7 @@ def encoding_of(path: Path, start: bytes) -> str:
 
 @lru_cache(maxsize=1024)
 def _scan_once(path: Path, _version: tuple[int, int, int]) -> str:
-    """Cached :func:`_scan` per version of a file, because its header is read several times before its rows are."""
+    """Detects whether a csv file is UTF-8 or Windows-1252, cached per ``_version`` of the file, since its header is read several times."""
     return _scan(path)
 
 

@@ -31,7 +31,7 @@ from dcnr.session.dataset import kept_name, listed
 MEMORY_FACTOR = 4
 """Memory that a table needs at its peak, relative to the size of its files (measured: 2 to 5)."""
 SHOWN_LABELS = 8
-"""Number of new labels that are listed."""
+"""Maximum number of class labels that are listed in the note on labels that earlier data did not have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +83,7 @@ def column_names(path: Path, labelled: Collection[str] = ()) -> tuple[str, ...]:
 
 
 def _nameable(path: Path) -> Iterator[str]:
-    """The columns that options can name. In a csv, these are also the elements of a column, which may have classes."""
+    """Yields the column names of a table file that a user's options may refer to, in a csv also single elements such as ``x.0``."""
     with suppress(InvalidData, *UNREADABLE):  # Reading the file reports it.
         yield from map(composed, column_names(path))
         if path.suffix.lower() in SEPARATED:
@@ -102,7 +102,7 @@ def _with_labels(path: Path, contents: Contents, options: TableOptions) -> Itera
 
 
 def _all_contents(files: Sequence[Path], options: TableOptions) -> dict[Path, Contents]:
-    """Reads all files. Where a file's decimal mark is ambiguous, the other files decide."""
+    """Reads all table files of a dataset. Where a csv file's decimal mark is ambiguous, the other files decide."""
     by_path: dict[Path, Contents] = {}
     unclear: dict[Path, UnclearNumber] = {}
     for path in files:
@@ -157,7 +157,7 @@ def joined(
 
 
 def _combined(tables: Sequence[Table], contents: Sequence[Contents], options: TableOptions) -> list[Table]:
-    """Adds the combined columns. A class column that is merged into one also stays separately (:func:`~dcnr.session.dataset.kept_name`)."""
+    """Merges table columns into the model inputs that ``options.columns`` defines. A merged class column is also kept, with its labels."""
     text = {name: value for content in contents for name, value in content.text.items()}
     read = {*tables[0].arrays, *text}
     names = [name for name in dict.fromkeys(name for content in contents for name in content.names) if name in read]
@@ -206,7 +206,7 @@ def _common_dtypes(contents: Sequence[Contents]) -> dict[str, np.dtype[Any]]:
 
 
 def _contents(path: Path, options: TableOptions) -> Contents:
-    """The contents of one file, in the dtypes of ``options``."""
+    """Reads one table file with the reader for its extension, and applies the dtypes and the policy for missing values of ``options``."""
     try:
         contents = READERS[path.suffix.lower()](path, options)
     except (MemoryError, *UNREADABLE) as error:

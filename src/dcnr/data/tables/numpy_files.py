@@ -20,7 +20,7 @@ UNREADABLE = (
     # numpy parses the header of an array as Python code.
     *(SyntaxError, tokenize.TokenError, TypeError, OverflowError),
 )
-"""Exceptions of readers for a damaged file."""
+"""Exceptions that numpy and the other readers of table files raise for a damaged file."""
 
 
 def read_numpy(path: Path, options: TableOptions) -> Contents:

@@ -72,7 +72,7 @@ def read_parquet(path: Path, options: TableOptions) -> Contents:
 
 
 def names_in(path: Path) -> tuple[str, ...]:
-    """The names of all columns. Raises :class:`UsageError` without pyarrow, and :class:`ValueError` for a damaged file."""
+    """Returns a parquet file's column names. Raises :class:`UsageError` without pyarrow, and :class:`ValueError` for a damaged file."""
     try:
         from pyarrow import ArrowException, parquet
     except ImportError as error:
@@ -88,7 +88,7 @@ def _lacks_pyarrow(path: Path) -> UsageError:
 
 
 def uncompressed_bytes(path: Path, options: TableOptions) -> int:
-    """The size of the columns that are read; 0 if the file cannot be read."""
+    """Returns the uncompressed bytes of a parquet file's columns that ``options`` select, to estimate memory; 0 if it is unreadable."""
     try:
         from pyarrow import ArrowException, parquet
     except ImportError:

@@ -24,7 +24,7 @@ SHOWN_CLASSES = 10
 """Number of columns whose classes are listed when a dataset is added."""
 
 SHOWN_VALUES = 8
-"""Number of values of a row that are shown of each column."""
+"""Maximum values per column in the preview of a table's first row, which is shown when a dataset is added."""
 
 Side = tuple[Mapping[str, NDArray[np.generic]], NDArray[np.intp]]
 """One split of a table: the columns, and the indexes of the split's rows in order."""
@@ -77,7 +77,7 @@ def prepare_columns(
         Split(count=len(rows), shards=tuple(_shards(values[c.name], rows, c, objects) for c in columns))
         for values, rows in sides
     ]
-    # A manifest has them sorted.
+    # A manifest lists these columns sorted by name.
     ignored = [_ignored(key, sides, objects) for key in sorted(train) if train[key].dtype == np.int64]
     manifest = Manifest(
         name=name,
@@ -182,7 +182,7 @@ def prepare_tables(
 
 
 def table_of(arrays: Mapping[str, ArrayLike], options: TableOptions) -> Table:
-    """Apply ``options`` to arrays as to the columns of a file."""
+    """Makes a table of in-memory arrays, with column selection, dtypes, classes and missing values handled as for a file."""
     named = {composed(name): values for name, values in arrays.items()}
     options = options.spelled_as(named)
     options.check_names(named)
@@ -203,7 +203,7 @@ def table_of(arrays: Mapping[str, ArrayLike], options: TableOptions) -> Table:
 
 
 def _ignored(column: str, sides: Sequence[Side], objects: dict[str, bytes]) -> Ignored | None:
-    """Stores as shards how many targets of each row are ``IGNORED_TARGET``; ``None`` if the column has none."""
+    """Adds shards with each row's count of targets that the loss ignores (``IGNORED_TARGET``) to ``objects``; ``None`` = it has none."""
     counts = []
     for values, rows in sides:
         mask = values[column] == IGNORED_TARGET
@@ -216,7 +216,7 @@ def _ignored(column: str, sides: Sequence[Side], objects: dict[str, bytes]) -> I
 
 
 def _row_bytes(columns: Sequence[NDArray[np.generic]]) -> Iterator[memoryview]:
-    """The bytes of each row. Copying many rows at once is much faster than copying each."""
+    """Yields the bytes of each table row, whose hash decides its split. Rows are copied in batches, which is much faster."""
     width = sum(column[:1].nbytes for column in columns)
     at_once = max(1, SHARD_COLUMN_BYTES // width)
     for start in range(0, len(columns[0]), at_once):

@@ -37,24 +37,24 @@ INDEX = re.compile(r"Unnamed: 0(?:\.[0-9]+)*|__index_level_[0-9]+__")
 _WHOLE = re.compile(r"-?[0-9]{1,18}")
 _WHOLE_AS_REAL = re.compile(r"(-?[0-9]{1,18})(?:\.0)?")
 SHOWN_LABELS = 8
-"""Number of classes that are listed when a dataset is added."""
+"""Maximum number of a column's class labels that are shown to the user when a dataset is added."""
 DROP_REMEDY = "`dcnr data add --missing drop` leaves out rows with missing values"
 MISSING_REMEDY = f"{DROP_REMEDY}, `--missing zero` puts 0 in their place, `--without` leaves out a column"
 
 
 def composed(text: str) -> str:
-    """The composed spelling (NFC) of a name or label. Programs write the same letters in two ways."""
+    """Normalizes a column name or class label to Unicode NFC, because programs encode accented letters in two ways."""
     return text if text.isascii() else unicodedata.normalize("NFC", text)
 
 
 def spelled_part(part: str, names: Collection[str]) -> str:
-    """Returns a column name or range in the spelling of ``names`` (:func:`~dcnr.session.columns.spelled`)."""
+    """Returns a user's column name, or range ``a..d``, as the file's ``names`` spell it, for example in another letter case."""
     whole = spelled(part, names)
     return whole if whole in names else RANGE.join(spelled(end, names) for end in part.split(RANGE))
 
 
 def spelled_keys(by_column: Mapping[str, _Value], names: Collection[str]) -> dict[str, _Value]:
-    """A mapping with its keys as ``names`` spell them. Of two keys that mean one column, the exact one wins."""
+    """Respells the column names that key ``by_column`` as the file's ``names`` do. Of two keys for one column, the exact one wins."""
     exact = {name: value for name, value in by_column.items() if name in names}
     return {spelled(name, names): value for name, value in by_column.items()} | exact
 
@@ -71,13 +71,13 @@ class TableOptions:
     only: tuple[str, ...] = ()
     """The columns to read; empty = all."""
     without: tuple[str, ...] = ()
-    """Columns that are left out."""
+    """Names of the table columns that the user asked to leave out of the dataset."""
     columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Source columns or ranges of each combined column (:mod:`dcnr.data.tables.combined`)."""
+    """For each dataset column that is merged from several of the file's, their names or ranges (:mod:`dcnr.data.tables.combined`)."""
     named: tuple[str, ...] = ()
-    """Columns that the model reads under their own names. They never count as a pandas index, and ranges skip them."""
+    """Table columns that the model reads under their own names. They never count as a pandas index, and ranges (``a..d``) skip them."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Class labels with fixed indexes, by column. Text in such a column is read as classes, and so are numbers if they are labels."""
+    """Per column, class labels whose indexes are fixed by earlier data. Text there is read as classes, and so are numbers that are labels."""
     decimal: str = ""
     """The decimal mark of csv files, if other files of the dataset show it."""
 
@@ -117,11 +117,11 @@ class TableOptions:
 
     @property
     def alone(self) -> tuple[str, ...]:
-        """The columns of ``named`` that come straight from the file, and are not combined."""
+        """Table columns that the model reads by name straight from the file, not merged from others. Ranges (``a..d``) skip them."""
         return tuple(name for name in self.named if name not in self.columns)
 
     def has_numbers_as_labels(self, name: str) -> bool:
-        """Whether a column's known labels include integers, and differ from their own indexes 0, 1, 2, ..."""
+        """Whether a column's numbers must be mapped to class indexes: its known labels include integers, and are not simply 0, 1, 2, ..."""
         labels = self.labels.get(name, ())
         return any(map(_WHOLE.fullmatch, labels)) and tuple(labels) != tuple(map(str, range(len(labels))))
 

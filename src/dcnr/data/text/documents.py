@@ -30,7 +30,7 @@ from dcnr.model.invisible import name_at
 from dcnr.session.columns import spelled
 
 PIECE_CHARACTERS = 1 << 16
-"""Length of the chunks in which documents are streamed."""
+"""Characters per chunk in which the documents of a text dataset are streamed, to bound memory."""
 READ_BYTES = 1 << 18
 RECORD_BYTES_MOST = 160 << 20
 """Memory limit for one line of a JSON Lines file; its parsed text takes as much again. A character takes 1 to 4 bytes."""
@@ -93,7 +93,8 @@ class Unreadable(InvalidData):
 
 @dataclass(slots=True)
 class Corpus:
-    """Documents in files, readable several times. ``text_field``: the records' text field. ``invalid_utf8``: refuse or replace."""
+    """The documents of a text dataset, streamed from its files on each pass. ``text_field``: in records. ``invalid_utf8``: refuse or
+    replace."""
 
     files: Sequence[Path]
     text_field: str = ""
@@ -166,7 +167,8 @@ class Corpus:
             yield pending, True
 
     def _recognize(self, path: Path, beginning: str) -> None:
-        """Raises :class:`InvalidData` for JSON or a table with a data extension. Among files of mixed extensions, they count as text."""
+        """Notes that a text file looks like JSON or a table; raises :class:`InvalidData` for extensions like ``.json``, unless they are
+        mixed."""
         if len({one.suffix.lower() for one in self.files}) > 1 or path.suffix.lower() in MARKUP:
             return
         resembles, remedy = structure(beginning)
@@ -341,7 +343,7 @@ def _refuse_other_kinds(path: Path, data: bytes) -> None:
 
 
 def _replaced(text: str, data: bytes, encoding: str) -> int:
-    """Number of invalid sequences in ``data``, which may itself contain U+FFFD."""
+    """Counts the invalid byte sequences that became U+FFFD when ``data`` was decoded to ``text``, without any U+FFFD that it already had."""
     return text.count("\ufffd") - data.count("\ufffd".encode(encoding))
 
 

@@ -16,14 +16,14 @@ from dcnr.data.text.tokenizer import Tokenizer, Tokens, Unsuitable
 from dcnr.data.text.workers import workers
 
 PART_CHARACTERS_MOST = 4 * PIECE_CHARACTERS
-"""Length at which a span is cut even though that changes its tokens, as in a long run without spaces."""
+"""Characters after which a document is cut for parallel tokenization even if that changes its tokens, as in text without spaces."""
 SEARCHED_CHARACTERS = 4096
-"""Characters at the end of a span in which a cut position is searched for."""
+"""Characters at the end of buffered text that are searched for a place to cut it, for parallel tokenization, without changing tokens."""
 SEEN_CHARACTERS = 128
-"""Characters on each side of a cut that must have the same tokens with and without it."""
+"""Characters on each side of a candidate cut in a document that are tokenized to test that the cut changes no token."""
 CUTS_TRIED = 16
 _CUTS = re.compile(r"(?<=[^\W\d_])(?=\s)|(?<=\S\n)(?=\S)|(?<=[^\w\s])(?=[^\W\d_])")
-"""Candidate cut positions: after a word, at the beginning of a line, and between punctuation and a word."""
+"""Matches where a document may be cut for parallel tokenization: after a word, at a line's start, between punctuation and a word."""
 
 Span = tuple[str, bool, bool]
 """A span of a document that can be tokenized on its own: (text, begins its document, ends its document)."""
@@ -31,7 +31,7 @@ Span = tuple[str, bool, bool]
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """Tokens of a batch of spans. ``parts``: (token count, ends its document) per span. ``changed``: spans that do not round-trip."""
+    """Tokens of a batch of document parts. ``parts``: (token count, ends its document) for each. ``changed``: how many do not round-trip."""
 
     tokens: Tokens
     parts: list[tuple[int, bool]]
@@ -57,7 +57,7 @@ def encode(pieces: Iterable[Chunk], tokenizer: Tokenizer, lossy: bool, scheduler
 
 
 def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
-    """Groups spans into batches of about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes of memory per token."""
+    """Groups document parts into tokenizer tasks of about ``PIECE_CHARACTERS``, because an encoding takes about 100 bytes per token."""
     batch: list[Span] = []
     size = 0
     for part in parts:
@@ -71,7 +71,8 @@ def _batches(parts: Iterable[Span]) -> Iterator[list[Span]]:
 
 
 def _parts(pieces: Iterable[Chunk], tokenizer: Tokenizer) -> Iterator[Span]:
-    """Regroups chunks into spans, cutting long documents only where that does not change their tokens."""
+    """Regroups streamed text into parts that can be tokenized independently, cutting long documents where that changes no token, if
+    possible."""
     text = ""
     begins = True
     for piece, last in pieces:
@@ -89,7 +90,7 @@ def _parts(pieces: Iterable[Chunk], tokenizer: Tokenizer) -> Iterator[Span]:
 
 
 def _place(text: str, tokenizer: Tokenizer) -> int:
-    """The last place at which ``text`` can be cut, or 0."""
+    """Returns an index near the end of ``text`` at which cutting it does not change its tokens; 0 = none was found."""
     if tokenizer.is_bytes:
         return len(text)
     end = len(text) - SEEN_CHARACTERS

@@ -15,9 +15,9 @@ PYTHON_CORPUS_BYTES_MIN = 5_000_000
 
 
 def python_corpus() -> list[Path]:
-    """The source of the running interpreter's standard library, without tests and data tables, in a fixed order.
+    """Returns the demo's training text: the source files of Python's standard library, without tests and data tables, in a fixed order.
 
-    Raises :class:`InvalidData` if it has less than 5 MB, because some systems install it compiled or in parts.
+    Raises :class:`InvalidData` if they have less than 5 MB, because some systems install the library compiled or in parts.
     """
     root = Path(sysconfig.get_path("stdlib"))
     left_out = {

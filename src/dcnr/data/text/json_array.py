@@ -82,7 +82,8 @@ class _ArrayScanner:
         self._position = position
 
     def _read_more(self) -> bool:
-        """At least double the unread part, so that a long value is parsed only a few times. ``False`` = the file has ended."""
+        """Read more JSON text, at least doubling the unparsed buffer so that a long value is parsed only a few times; ``False`` = end of
+        file."""
         text = self._text[self._position :]
         before = len(text)
         for more in self._texts:

@@ -33,7 +33,7 @@ TRAINING_BYTES_PER_TOKEN = 500
 TRAINING_BYTES_MOST = 32_000_000
 """Upper limit for the tokenizer's training sample, which is held in memory."""
 VALIDATION_TOKENS_MIN = 128
-"""Minimum held-out tail of a single document, capped at a quarter. A document shorter than twice this is all training data."""
+"""Minimum validation tokens from the end of a single-document corpus, capped at a quarter. With fewer than twice this, none are."""
 TOKENS_MOST = LIMITS.control_bytes // 100 * SHARD_TOKENS
 """Maximum tokens of a dataset: its manifest takes 100 bytes per shard, and must fit into one message."""
 BYTES_PER_TOKEN = 4
@@ -176,7 +176,7 @@ def _stoppable(sample: Iterable[str], report: Progress) -> Iterator[str]:
 
 
 def check_options(tokenizer: str, invalid_utf8: str) -> None:
-    """Validate these options of :func:`prepare_text` without reading any text."""
+    """Validate a text dataset's tokenizer and UTF-8 options early, without reading any text."""
     _check_treatment(invalid_utf8)
     if not _trained_size(tokenizer):
         _given(tokenizer)
@@ -240,7 +240,7 @@ def _write(
     sides: tuple[TokenFile, TokenFile],
     report: Progress,
 ) -> int:
-    """Write each document's tokens to its split, with BOS and ``separator``. Returns the number of spans that the tokenizer changed."""
+    """Tokenize a corpus into the train and validation files, with BOS and ``separator``. Returns how many parts did not round-trip."""
     if separator is None and scan.documents > 1:
         raise Unsuitable(
             "has no token for the end of a text, nor one for the byte 0xFF, to put between documents: use another one"

@@ -50,7 +50,7 @@ def other_kind(data: bytes) -> str:
 
 
 def unmarked(data: bytes) -> str:
-    """``UTF-16`` or ``UTF-32`` if this beginning of a file is such text without a byte order mark, else ''."""
+    """Returns ``UTF-16`` or ``UTF-32`` if a file's first bytes are text in that encoding without a byte order mark; otherwise ''."""
     data = data[:RECOGNIZED_BYTES]
     try:
         codecs.utf_8_decode(data, "strict", False)

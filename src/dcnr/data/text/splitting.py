@@ -18,19 +18,19 @@ from numpy.typing import NDArray
 from dcnr.data.text.documents import Chunk
 
 DRAWS = 10_000
-"""Number of hash buckets ("draws") into which documents fall. A bucket belongs to one split as a whole."""
+"""Number of hash buckets ("draws") into which a corpus's documents fall. Each goes to training or to validation as a whole."""
 VALIDATION_BYTES_MIN = 512
 """Minimum size of the validation split, enough for a short sequence, unless that is more than a quarter of the corpus."""
 CUT_BYTES_MIN = 100
-"""Minimum size of a document's tail that is held out."""
+"""Minimum bytes for cutting off a document's end as validation data, which is done if no whole documents fit the requested share."""
 CUT_CHARACTERS_LATER = 200
-"""Characters after the exact cut position in which a line or word boundary is searched for."""
+"""Characters by which the cut between a document's training and validation parts may move on, to reach a line or word boundary."""
 _LINE, _WORD = re.compile(r"\n"), re.compile(r"\S(?=\s)")
 SHOWN_CHARACTERS = 200
 
 
 def draw_of(piece: bytes) -> tuple[int, int]:
-    """Returns the hash bucket of a chunk, which decides the split, and an independent rank for sampling."""
+    """Hashes a chunk of text into a bucket, which decides between training and validation, and a rank for the tokenizer's training sample."""
     number = int.from_bytes(hashlib.blake2b(piece, digest_size=8).digest(), "big")
     return number % DRAWS, number // DRAWS
 
@@ -40,9 +40,9 @@ class HoldOut:
     """The part of a corpus that is held out for validation."""
 
     held: NDArray[np.bool_]
-    """Per hash bucket, whether its documents are held out. Shape [DRAWS]."""
+    """Per hash bucket of a corpus's documents, whether they go to the validation split. Shape [DRAWS]."""
     cut: int = -1
-    """Hash bucket whose documents are cut after about ``kept`` bytes, with the tail held out; -1 = none."""
+    """Hash bucket whose documents are cut after about ``kept`` bytes, the rest going to the validation split; -1 = none."""
     kept: int = 0
 
     def apply(self, pieces: Iterable[Chunk]) -> Iterator[tuple[Chunk, int]]:
@@ -68,7 +68,7 @@ class HoldOut:
 
 
 def _place(text: str, target: int) -> int:
-    """Returns the cut position: the next line or word boundary from ``target`` on, if one is near."""
+    """Returns where to cut a document into training and validation text: at the next line or word boundary from ``target``, if one is near."""
     for border in (_LINE, _WORD):
         boundary = border.search(text, target, target + CUT_CHARACTERS_LATER)
         if boundary is not None and boundary.end() < len(text):
@@ -84,15 +84,18 @@ class CorpusScan:
     sha256: str
     """Hash of all documents, joined by single newlines."""
     sizes: NDArray[np.int64]
-    """Bytes of the documents in each hash bucket. Shape [DRAWS]."""
+    """Bytes of a corpus's documents in each hash bucket, from which the validation split is chosen. Shape [DRAWS]."""
     counts: NDArray[np.int64]
-    """Number of documents in each hash bucket. Shape [DRAWS]."""
+    """Number of a corpus's documents in each of the hash buckets that are assigned to training or validation. Shape [DRAWS]."""
     sample: list[str]
     """Uniform sample of chunks for training the tokenizer, in an order that is independent of their position in the corpus."""
     beginning: str
 
     def divide(self, split: float) -> HoldOut:
-        """Hold out whole documents with about ``split`` of all bytes, or the largest one's tail. With two buckets, no split is empty."""
+        """Choose the validation text: whole documents with about ``split`` of all bytes, or else the end of the largest.
+
+        If documents fall into two or more hash buckets, neither split is empty.
+        """
         chosen = np.zeros(DRAWS, dtype=np.bool_)
         buckets = np.flatnonzero(self.sizes)
         if split == 0.0 or self.documents < 2:
@@ -123,7 +126,7 @@ class CorpusScan:
 
 
 def survey(pieces: Iterable[Chunk], sample_bytes: int, on_progress: Callable[[], None]) -> CorpusScan:
-    """Scan a corpus once, sampling at least ``sample_bytes`` if it has that many. ``on_progress`` is called periodically, for progress."""
+    """First pass over a corpus: measures and hashes it, and samples ``sample_bytes``, if it has that many, to train a tokenizer."""
     digest = hashlib.sha256()
     sizes, counts = np.zeros(DRAWS, dtype=np.int64), np.zeros(DRAWS, dtype=np.int64)
     documents = text_bytes = sampled = 0

@@ -31,13 +31,13 @@ WORD_CHARACTERS_MOST = 4096
 TRAINING_DISTINCT_CHARACTERS = 2_000_000
 """BPE training stops reading once its distinct words have this total length, because each character takes up to 140 bytes of memory."""
 ALONE_CHARACTERS = 2048
-"""Longer texts are encoded unbatched: the library spreads a batch over its own threads, which compete with ours (a third more time)."""
+"""Length from which a text is tokenized alone: the library spreads a batch over its own threads, which compete with ours (+33 % time)."""
 BYTE_TOKENS = 256
 LONG_PROMPT_CHARACTERS = 1 << 16
-"""Longer prompts are encoded serially, because encoding takes 100 bytes of memory per character. Shorter ones never wait for them."""
+"""Length above which prompts are tokenized one at a time, as that takes 100 bytes per character. Shorter ones never wait for them."""
 _LONG_PROMPTS = ThreadPoolExecutor(1, thread_name_prefix="long prompts")
 _BREAK = "\ufdd0"
-"""A noncharacter that keeps a name from matching its special token, and that the prompt tokenizer then removes."""
+"""Unicode noncharacter put into a special token's name in user text, so that it is tokenized as plain text. The normalizer removes it."""
 _ZERO_WIDTH_SPACE = "\u200b"
 _INVALID_BYTES = dict.fromkeys(range(0xDC80, 0xDD00), "\ufffd")
 _BYTE = re.compile(r"<0x([0-9A-F]{2})>")
@@ -78,7 +78,7 @@ class Tokenizer:
         """Tokenizer for text in the middle of a document: without the space that some tokenizers put before a text."""
         added = inner.get_added_tokens_decoder()
         self.added: Mapping[int, str] = {number: token.content for number, token in added.items()}
-        """Tokens that are matched before the text is split into words, with their names."""
+        """The tokenizer's added tokens, id to text: those that are matched before the text is split into words."""
         self.special: Mapping[int, str] = {number: token.content for number, token in added.items() if token.special}
         """Names of the special tokens by id: the added tokens that are not text."""
         decoding = {step["type"] for step in steps(document["decoder"])}
@@ -258,7 +258,7 @@ def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _table(words: dict[str, int], decoder: dict[str, Any] | None, inner: Any) -> tuple[dict[int, bytes], bool]:
-    """The bytes of each token inside a text, and whether the first token of a text loses its leading space."""
+    """Builds a detokenizer's table of bytes by token id. Also returns whether the first token of a text loses its leading space."""
     kinds = [step["type"] for step in steps(decoder)]
     if "ByteLevel" in kinds:
         alphabet = _byte_alphabet()

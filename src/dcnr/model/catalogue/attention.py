@@ -45,7 +45,7 @@ def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
 
 
 def _scores(settings: Settings, steps: int, width: int) -> int:
-    """Returns the FLOPs of QK^T and of the weighted values. Causal kernels skip half; with a window's mask they compute all positions."""
+    """Returns attention's FLOPs for QK^T and for weighting V. Causal kernels skip half, except with a sliding window's mask."""
     skipped = bool(settings["causal"]) and settings.get("window") is None
     return 4 * steps * steps * width // (2 if skipped else 1)
 

@@ -32,7 +32,7 @@ from dcnr.model.node_type import (
 )
 
 _AXES = {1: "length", 2: "height, width"}
-"""Names of the spatial axes by their number, for messages."""
+"""Names of a convolution's or pooling's spatial axes, by how many it has, for error messages."""
 
 
 def _sizes(settings: Settings, name: str) -> tuple[int, ...]:
@@ -106,7 +106,7 @@ def _convolution_flops(settings: Settings, _inputs: Inputs, outputs: Inputs) -> 
 
 
 def _convolution_working(settings: Settings, inputs: Inputs, rows: int) -> int:
-    """Returns the bytes of the im2col buffer: for all examples, but in float32, for which libraries have direct kernels, for only one."""
+    """Returns the bytes of a convolution's im2col buffer: for ``rows`` examples, or for one in float32, which has direct kernels."""
     places = math.prod(_output_sizes(settings, inputs[0]))
     elements = places * integer(settings, "in_channels") * math.prod(_sizes(settings, "kernel_size"))
     dtype = compute_dtype(settings)

@@ -57,7 +57,7 @@ def _cost_check(settings: Settings) -> tuple[str, ...]:
 
 
 def _cost_target(settings: Settings, spec: TensorSpec) -> TensorSpec:
-    """Returns the target's spec: class indexes for cross entropy; for mse a tensor like the input, in a dtype that numpy has."""
+    """Returns shape and dtype of a loss's target: class indexes for cross entropy; for mse like the input, in a dtype that numpy has."""
     if settings["cost_function"] == "mse":
         return TensorSpec(shape=spec.shape, dtype=from_numpy(spec.dtype))
     return _classes(settings, spec)
@@ -95,7 +95,7 @@ def _head_flops(settings: Settings, inputs: Inputs, _: Inputs) -> int:
 
 
 def _head_working(settings: Settings, inputs: Inputs, rows: int) -> int:
-    """Returns the temporary bytes for one chunk of logits and its log-sum-exp."""
+    """Returns the temporary bytes of the fused LM head and loss: two buffers the size of one chunk of logits."""
     vocabulary = integer(settings, "out_dim")
     logits = min(rows * positions(inputs) * vocabulary, max(HEAD_CHUNK, vocabulary))
     return 2 * logits * DTYPE_BYTES[text(settings, "cost_precision")]

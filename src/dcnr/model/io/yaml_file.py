@@ -60,7 +60,7 @@ def load_analysed(source: Path | str) -> Network:
     text = _text(source)
     network, problems = _analysed(text, file)
     if problems:
-        visible, invisibles = cleaned(text, in_strings=True)  # No text of a model may have them.
+        visible, invisibles = cleaned(text, in_strings=True)  # No string of a model may contain them.
         if invisibles:  # They replace the problems that follow from them.
             causes = invisibles[: LIMITS.network_problems]
             problems = [f"{Position(file=file, line=one.line, column=one.column)}: {one.problem}" for one in causes]
@@ -140,7 +140,7 @@ class _OpenCollection:
 
 
 class _Fatal(Exception):
-    """Reading cannot continue; the problem has been recorded."""
+    """Aborts the parsing of a model file, after the problem has been recorded."""
 
 
 class _FileParser:
@@ -151,7 +151,7 @@ class _FileParser:
         self.problems: list[str] = []
 
     def definition(self, text: str) -> Definition | None:
-        """Read the definition; ``None`` if the text is not a mapping. Other problems are recorded, and reading continues."""
+        """Parse a model file's text; ``None`` = it is malformed, beyond a limit or no mapping. Other problems are only recorded."""
         try:
             if control := _CONTROL.search(text):
                 line, column = (
@@ -275,7 +275,8 @@ class _FileParser:
         )
 
     def _read(self, root: _Map, key: str, read: Callable[[_Map], _Entry | None]) -> Iterator[_Entry]:
-        """The entries of a top-level list, without invalid ones, whose problems are recorded."""
+        """Yields the parsed entries of a model file's list ``key``, such as ``nodes``. Invalid ones are skipped, and their problems
+        recorded."""
         listed = root.entries.get(key)
         if listed is None or (isinstance(listed, _Text) and listed.null):
             return
@@ -390,7 +391,7 @@ class _FileParser:
                 self._report(at, f"{where}: unknown key: found {key!r}, expected {nearest(key, known)}")
 
     def _where(self, entry: _Map, section: str, name_key: str, word: str) -> str:
-        """Check an entry's keys, and return its name for messages."""
+        """Report the unknown keys of an entry of a model file, and return its label for error messages, such as ``VNode 'head'``."""
         name = entry.entries.get(name_key)
         where = f"{word} {name.text!r}" if isinstance(name, _Text) else word
         self._known(entry, where, ENTRY_KEYS[section])
@@ -462,7 +463,7 @@ def _kind(tree: _Tree) -> str:
 
 
 def _sorted(problems: list[str], file: str) -> list[str]:
-    """Sort problems by their position. Those without a position concern the file as a whole and come first."""
+    """Sort a model file's error messages by line and column. Those without a position concern the whole file and come first."""
     prefix = f"{file}, " if file else ""
 
     def place(problem: str) -> tuple[int, int]:
@@ -476,7 +477,8 @@ def _sorted(problems: list[str], file: str) -> list[str]:
 
 
 def _text(source: Path | str) -> str:
-    """Read the file, but at most one byte more than the limit."""
+    """Returns the text of a model file (``Path``) or the given YAML, checked for encoding and size. Reads at most one byte beyond the
+    limit."""
     name = ""
     if isinstance(source, str):
         # A lone surrogate becomes invalid UTF-8, which is refused below.
@@ -511,7 +513,7 @@ class _Shapes(list[Any]):
 
 
 class _Dumper(_DUMPER):  # type: ignore[misc]
-    """Writes repeated values in full, because anchors and aliases are refused on reading."""
+    """YAML dumper for model files that writes repeated values in full, because anchors and aliases are refused on reading."""
 
     def ignore_aliases(self, data: Any) -> bool:
         return True
