@@ -46,11 +46,11 @@ _ANY = _AnyHost(0)
 
 
 class PortMapper:
-    """Keeps one port of the router mapped."""
+    """Keeps one port of the home router forwarded to this process by UPnP, so that peers outside can connect."""
 
     def __init__(self) -> None:
         self._internal = "", 0
-        """Internal address and port to which the mapping forwards."""
+        """This machine's LAN address and port, to which the router forwards the mapped port."""
         self._router: IgdDevice | None = None
         self._port = 0
         """The router's external port that is mapped; 0 = none."""

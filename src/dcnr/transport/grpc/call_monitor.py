@@ -41,7 +41,7 @@ class CallMonitor:
 
     @asynccontextmanager
     async def over(self, call: Any) -> AsyncIterator[None]:
-        """Cancel ``call`` if the server is silent for too long."""
+        """Watch ``call`` while the block runs, and cancel it if the server is silent for too long."""
         if not self._calls:
             self._state.tick(self._now())  # Nothing was expected since the last call.
             self._schedule_tick()
@@ -55,7 +55,7 @@ class CallMonitor:
 
     @contextmanager
     def covering(self, upload: ConnectionState) -> Iterator[None]:
-        """Count messages of other calls as keepalives for ``upload``, whose sender monitors it and expects more than health checks."""
+        """While the block runs, count messages of any call as keepalives for ``upload``, whose own monitor ignores health checks."""
         self._uploads.append(upload)
         try:
             yield

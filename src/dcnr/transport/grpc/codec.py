@@ -50,7 +50,7 @@ _ProtoT = TypeVar("_ProtoT", bound=Proto)
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _Conversion:
-    """The conversion of a class: for each field its name, and the functions to and from protobuf."""
+    """Converter between a message dataclass and its protobuf class: each field's name, with its encode and decode function."""
 
     python: type[Any]
     proto: type[Proto]

@@ -34,9 +34,9 @@ METADATA = "dcnr-proof-bin"
 INTRODUCE = "/dcnr.v1.Membership/Introduce"
 _Metadata = tuple[tuple[str, bytes], ...]
 _CALLERS_KEPT = 10_000
-"""Size of the cache of members' proofs whose signatures were verified."""
+"""Most callers whose authentication proofs a server caches as verified. Only members of the community are cached."""
 _PROOF_BYTES = 4096
-"""Largest proof. With an admission it has less than 1 KB."""
+"""Largest authentication proof that a server accepts in a call's metadata. One with an admission has less than 1 KB."""
 _NETWORK_BITS = 64
 """Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
 _NEXT_ADDRESS_S = 0.25
@@ -73,11 +73,11 @@ class Security:
         self.community = community
         self.certificate = certificate
         self.admission: tuple[Signed, ...] = ()
-        """The signed admission of this process, once it has joined."""
+        """The signed admission of this process to the community, which it shows to other peers; empty until it has joined."""
         self.machine: Security | None = None
-        """In a person's commands: the credentials of the PNode on the same machine, used for the calls that any member may make."""
+        """Credentials of this machine's PNode, with which a CLI command makes the calls that are open to any member."""
         self.record: Signed | None = None
-        """The signed peer record of this process, if it has a server."""
+        """Signed statement of this process's peer id, role and certificate hash, shown to clients; ``None`` without a server."""
         self.route: Callable[[str], Awaitable[str]] = transport.direct
         self.signer = signer
         self.peer = peer
@@ -91,7 +91,7 @@ class Security:
         self._allowances = TokenBuckets(limits.calls_per_s, limits.calls_burst)
         self._non_members = TokenBuckets(limits.non_member_calls_per_s, limits.non_member_calls_burst)
         self._changes = 0
-        """Value of ``Community.changes`` for which the cached callers were verified."""
+        """The community's change counter when the cache of verified callers was last cleared; a new value clears it again."""
 
     # --- as a client ----------------------------------------------------------------------------------------
 
@@ -120,7 +120,7 @@ class Security:
         self._pins.pop(address, None)
 
     def check_member(self, address: str) -> None:
-        """Raises :class:`Refused` if the peer at an address was excluded."""
+        """Raises :class:`Refused` if the peer at an address was excluded from the community."""
         pin = self._pins.get(address)
         if pin is not None:
             self.community.check_member(pin.record, pin.introduced)

@@ -61,7 +61,7 @@ class DataClient:
         """Create a client. ``pacer`` throttles uploads, ``down`` downloads. Uploads to PNodes share ``uplink`` with this process's server."""
         self._uplink = uplink or Uplink(limits)
         self._uploads = Interrupted[tuple[str, TransferProgress]](limits)
-        """Interrupted uploads that can be resumed, each with its name and progress."""
+        """Interrupted uploads to PNodes that can be resumed, each with its upload id and progress."""
         self._downloads = Interrupted[_PartialDownload](limits)
         self._resolve = resolve
         self._pacer = pacer or Pacer()
@@ -71,12 +71,12 @@ class DataClient:
         self._opener: transport.Channels = channels or transport.PlainChannels(limits, http_proxy)
         self._channels: dict[str, _Channel] = {}
         self._given_up: list[_Channel] = []
-        """Connections on which a service was silent, until their last calls have ended."""
+        """Connections that get no new calls because their server did not answer. Each is closed when its last call has ended."""
         self._closed = False
         self._indirect: dict[str, _DirectReadBackoff] = {}
-        """Backoff for each service whose newest presigned URL could not be read from here."""
+        """By address of a data service whose last presigned URL failed: how long objects are read through the service instead."""
         self._pnodes: set[str] = set()
-        """Addresses of other PNodes. At all others, only an orchestrator is accepted."""
+        """Addresses that are known to be PNodes. A server at any other address must prove that it is an orchestrator."""
         self._legacy_upload: set[str] = set()
         """Addresses of older services that lack resumable uploads and only have ``PutObject``."""
 
@@ -107,7 +107,8 @@ class DataClient:
     async def get_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, address: str = ""
     ) -> bytes:
-        """Read a state object, directly from the store if possible, else through the data service. Raises :class:`CorruptObject`."""
+        """Download a session's VNode state by hash, from the PNode at ``address``, or else from the store (by presigned URL if possible,
+        otherwise through the data service). Raises :class:`CorruptObject`."""
         download = _PartialDownload(key=object_key(session, sha256), sha256=sha256, token=token)
         # Parts from different PNodes are not joined, because nobody would know whose bytes were wrong.
         same = peer, download.key
@@ -140,7 +141,7 @@ class DataClient:
     async def put_object(
         self, peer: PeerId, session: SessionId, sha256: Sha256, token: str, data: Content, address: str = ""
     ) -> None:
-        """Upload a state object. Succeeds if it already exists."""
+        """Upload a session's VNode state to the data service, or to the PNode at ``address``. Succeeds if it already exists."""
         upload = OutgoingObject(key=object_key(session, sha256), token=token, data=data)
         same = peer, upload.key, token
         if address and (begun := self._uploads.take(same)) is not None:
@@ -186,7 +187,7 @@ class DataClient:
         return str(reply.dataset)
 
     async def get_evidence(self, name: str) -> bytes:
-        """The signed description of evidence, by its id or a unique prefix."""
+        """Fetch the signed description of the evidence of a failed audit, by its id or a unique prefix."""
         reply = await self._unary("GetEvidence", services_pb2.GetEvidence(name=name))
         return bytes(reply.description)
 
@@ -246,7 +247,7 @@ class DataClient:
                 call.cancel()
 
     async def _read(self, address: str, request: Any) -> AsyncGenerator[Any, None]:
-        """Stream the chunks of an object. Each is acknowledged to a PNode, unless it is of a version without ``ReadObject``."""
+        """Download an object chunk by chunk. Chunks from a PNode are acknowledged, unless its version lacks ``ReadObject``."""
         if address in self._pnodes:
             path, reply = _data_method("ReadObject")
             acks, begun = DownloadAcks(request), False
@@ -441,7 +442,7 @@ class DataClient:
         progress: TransferProgress | None = None,
         address: str = "",
     ) -> _T:
-        """Run ``attempt``, and retry it with backoff after the errors in ``again``. ``address``: of another PNode."""
+        """Run ``attempt``, and retry it with backoff after the errors in ``again``. ``address`` is set if the server is a PNode."""
         limits, loop = self._limits, asyncio.get_running_loop()
         patience_s = limits.begun_kept_s if address else limits.transfer_timeout_s
         end = loop.time() + (0.0 if address else patience_s)
@@ -533,9 +534,9 @@ class _Channel:
     monitor: CallMonitor
     window: ConnectionWindow
     calls: int = 0
-    """Number of running calls."""
+    """Number of gRPC calls that run on this pooled connection, which is not closed as idle while there are any."""
     used_at: float = 0.0
-    """When the last call ended, in seconds of the loop."""
+    """Event loop time at which the last call on this pooled connection ended; idle connections are closed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -548,7 +549,7 @@ class _DirectReadBackoff:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _PartialDownload:
-    """An object to read, and what has arrived of it."""
+    """State of one object's download, kept across retries: its key, hash and token, and the bytes received so far."""
 
     key: str
     sha256: str

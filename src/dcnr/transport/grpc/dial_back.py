@@ -1,4 +1,4 @@
-"""Connects back to peers that want to know whether others can reach them, and asks others to do so."""
+"""Reachability test by dial-back: a peer asks another one to connect to its ports, to learn whether NAT or a firewall blocks them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class DialBack:
         self._asked: dict[str, deque[float]] = {}
         """Times of the requests of each source address in the last minute, for rate limiting."""
         self._reached: dict[PeerId, tuple[str, ...]] = {}
-        """The addresses at which peers were reached the last time."""
+        """For each peer, the addresses at which the last dial-back to it succeeded; they may be passed on to others."""
         self._running = 0
 
     @property

@@ -45,7 +45,7 @@ class DownloadAcks:
 
 
 async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGenerator[bytes, None]]:
-    """The size and the chunks for a ``GetObject``. Raises :class:`WireError` if its start is not in the object."""
+    """Open the object that a ``GetObject`` asks for. Returns its size and chunks; raises :class:`WireError` for a start outside it."""
     if request.start < 0:
         raise WireError(f"{request.key}: expected a start of at least 0, found {request.start}")
     size, chunks = await data.get_object(request.key, request.token, request.start)
@@ -56,7 +56,7 @@ async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGene
 
 
 async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _requests: Any, context: Any) -> None:
-    """The handler of ``Data.ReadObject``."""
+    """Handle ``Data.ReadObject`` on a PNode: stream an object in pieces, as fast as the reader's acknowledgments allow."""
     request = await transport.read(context)
     if request is transport.EOF:
         return

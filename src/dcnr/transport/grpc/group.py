@@ -1,5 +1,5 @@
-"""gRPC within a group (``proto/dcnr/v1/group.proto``): group machines offer themselves to the leader, which calls their model partitions.
-Only the leader's PNode has an event loop. Its worker process and the group machines call and answer in compute threads."""
+"""gRPC within a group of machines that acts as one PNode (``proto/dcnr/v1/group.proto``): each offers itself to the leader, which calls its
+model partition. Only the leader's PNode has an event loop; its worker process and the group machines call and answer in compute threads."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class GroupCredentials:
 
 
 class Leader:
-    """The leader's gRPC server: accepts group machines whose numeric class equals that of ``own``, and reports them to ``changed``."""
+    """gRPC server of the PNode that leads a group of machines: accepts those of ``own``'s numeric class, and reports them to ``changed``."""
 
     def __init__(
         self, secret: GroupCredentials, own: Capabilities, changed: Callable[[tuple[Member, ...]], None]
@@ -57,7 +57,7 @@ class Leader:
         self._secret, self._own, self._changed = secret, own, changed
         self._members: dict[str, Member] = {}
         self._notes: dict[str, asyncio.Queue[str | None]] = {}
-        """Queue of idle reasons to send to each group machine; ``None`` ends its call."""
+        """For each machine of the group, the queue of messages that tell it why it has no work; ``None`` ends its call."""
         lend = grpc.unary_stream_rpc_method_handler(self._lend, GroupOffer.FromString, transport.serialize)
         handler = grpc.method_handlers_generic_handler(_LEADER, {"Lend": lend})
         self._server = grpc.aio.server(handlers=[handler], options=_SERVER)
@@ -171,8 +171,8 @@ def lend(
     accepted: Callable[[], None],
     idle: Callable[[str], None] = lambda reason: None,
 ) -> None:
-    """Serve ``part`` to the leader until it is lost. ``own.gflops`` is for all threads. ``idle`` gets each :meth:`Leader.note`. Raises
-    :class:`Refused` if the leader will never accept this machine, and otherwise :class:`Unreachable`."""
+    """Offer this machine to a group's leader, and compute its calls with ``part`` until it is lost. ``own.gflops`` is for all threads.
+    ``idle`` gets each :meth:`Leader.note`. Raises :class:`Refused` if the leader will never accept it, and otherwise :class:`Unreachable`."""
 
     def answer(pieces: Iterator[GroupPiece], context: Any) -> Iterator[GroupPiece]:
         done = outcome(part, 0, _parcel(pieces))
@@ -232,7 +232,7 @@ def _pieces(parcel: Parcel) -> Iterator[GroupPiece]:
 
 
 def _parcel(pieces: Iterable[GroupPiece]) -> Parcel:
-    """Reassemble a parcel from its stream of messages. Raises :class:`ComputeError` if they report a failure or end early."""
+    """Reassemble a group call's header and buffers from its messages. Raises :class:`ComputeError` if they report a failure or end early."""
     rest = iter(pieces)
     first = next(rest, GroupPiece(failure="the call has ended early"))
     if first.failure:

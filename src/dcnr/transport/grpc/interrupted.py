@@ -26,7 +26,7 @@ class Interrupted(Generic[_T]):
             self.take(next(iter(self._kept)))
 
     def take(self, key: Hashable) -> _T | None:
-        """Remove a transfer, so that only one caller continues it."""
+        """Remove and return the interrupted transfer with this key, if any, so that only one caller resumes it."""
         if key not in self._kept:
             return None
         transfer, timer = self._kept.pop(key)

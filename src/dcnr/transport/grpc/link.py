@@ -1,5 +1,5 @@
-"""One open link: a writer, a reader, and the tensors in flight. ``links.py`` opens and chooses links. gRPC only transports bytes; frames
-are written and parsed here. So malformed bytes end the link with a reason that the peer receives, and a sent chunk is copied only once."""
+"""One link, the two-way gRPC stream between two peers: its writer, reader and tensors in flight (``links.py`` opens links). Frames are
+written and parsed here, not by gRPC, so malformed bytes end the link with a reason for the peer, and a sent chunk is copied only once."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ class PartialTensor:
     """Timer that drops the partial tensor; it runs while there is no link on which the transfer could resume."""
 
     async def take(self, data: memoryview) -> None:
-        """Copy the next bytes, and hash them while more arrive."""
+        """Append received bytes to the tensor's buffer, and hash them (in a thread for a large tensor) while more arrive."""
         start, self.offset = self.offset, self.offset + len(data)
         if self.view is None:
             return
@@ -138,7 +138,7 @@ class PartialTensor:
             self.hashing = asyncio.get_running_loop().run_in_executor(None, self.hasher.update, data)
 
     async def hashed(self) -> None:
-        """Wait for the hash of what has been taken so far, by an older link's reader as well."""
+        """Wait until the tensor's bytes received so far are hashed, including those that came over an earlier link."""
         while (hashing := self.hashing) is not None:
             await hashing
             if self.hashing is hashing:
@@ -147,7 +147,7 @@ class PartialTensor:
 
 @dataclass(slots=True, kw_only=True)
 class _OutgoingTensor:
-    """The tensor that is being sent."""
+    """Send state of the tensor that a link is writing in chunks: its header, its bytes, and how many of them were sent."""
 
     number: int
     header: Any
@@ -171,18 +171,18 @@ class Handshake:
     """The features and the resume positions that the handshake of a link has negotiated."""
 
     alive: bool = False
-    """Whether the peer sends keepalives, and understands acknowledgments and split control frames."""
+    """Whether the peer's version sends keepalives on a link, and understands acknowledgments and split control frames."""
     bundles: bool = False
     """Whether the peer accepts several control frames in one message."""
     here: PartialTensor | None = None
-    """The tensor that was partly received here on an older link, as announced to the peer."""
+    """The tensor that this side had partly received when the previous link broke; the peer was told, and may resume it."""
     there: tuple[Any, int] | None = None
-    """The tensor that the peer has partly received: its header, and how many bytes the peer has."""
+    """The tensor that the peer had partly received when the previous link broke: its header, and the offset at which to resume."""
 
 
 class Link:
-    """A link after its handshake. ``dialled`` = opened by this side; ``nonce`` identifies it at both ends. ``ended`` is called once,
-    synchronously, with the link, the reason, and whether the driver should be notified."""
+    """An open two-way stream of messages and tensors with one peer. ``dialled`` = opened by this side; ``nonce`` identifies it at both
+    ends. ``ended`` is called once, synchronously, with the link, the reason, and whether the driver should be notified."""
 
     def __init__(
         self,
@@ -227,7 +227,7 @@ class Link:
         self._ended = ended
         self._control: deque[bytes] = deque()
         self._control_offset = 0
-        """Bytes of ``_control[0]`` that have been written in pieces."""
+        """Bytes already sent of the oldest queued control frame, if it is so large that it is sent in pieces."""
         self._first = first
         self._tensors: deque[TensorFrame] = deque()
         self._outgoing: _OutgoingTensor | None = None
@@ -240,7 +240,7 @@ class Link:
         self._unwanted = 0
         self._keepalive_due = False
         self._ping = self._ping_echo = 0
-        """Ping number and ping echo to send with the next keepalive; 0 = none."""
+        """Number of our next round-trip ping, and of the peer's ping to echo, both sent with the next keepalive; 0 = none."""
         self._tick_timer: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()
         self._over = asyncio.Event()
@@ -500,7 +500,7 @@ class Link:
             await self._finish(partial)
 
     def _begin(self, chunk: link_pb2.Chunk) -> PartialTensor:
-        """Check the header before any byte of the tensor is kept, then allocate memory for it."""
+        """Start or resume receiving a tensor: check the header in its first chunk, and only then allocate memory for it."""
         frame: TensorFrame = from_proto(chunk.header)
         expected = tensor_bytes(frame.tensor)
         if chunk.size != expected or expected > self._limits.object_bytes:
@@ -549,7 +549,7 @@ class Link:
     # --- both ----------------------------------------------------------------------------------------------
 
     def start(self) -> tuple[asyncio.Task[None], asyncio.Task[None]]:
-        """Start the reader and the writer. They end when the call has ended and are never cancelled."""
+        """Start the link's reader and writer tasks. They end when its gRPC call has ended, and are never canceled."""
         self._schedule_tick()
         return (
             asyncio.create_task(self._guarded(self._read()), name=f"read {self.remote.peer}"),

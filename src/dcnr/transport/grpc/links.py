@@ -46,14 +46,14 @@ _SPEEDS_EVERY = 20
 
 
 class Stoppable(Protocol):
-    """The server, which ends together with the hub."""
+    """Interface of the gRPC server, as far as :class:`LinkHub` needs it to stop the server together with the links."""
 
     async def stop(self, grace_s: float) -> None: ...
 
 
 @dataclass(slots=True, kw_only=True)
 class _DialAttempt:
-    """An attempt to connect. ``superseded``: its outcome is ignored."""
+    """An attempt to open a link to a peer. ``superseded``: it was canceled or the peer connected first, so its outcome is ignored."""
 
     call: Any = None
     superseded: bool = False
@@ -102,21 +102,21 @@ class LinkHub:
         self.listen = ""
         """Listen address of this process's server, as ``HOST:PORT``."""
         self.commands = ""
-        """Address for commands on this machine, if there is a separate one."""
+        """Loopback address at which this server takes CLI calls without TLS; empty if it has no such listener."""
         self._table = table
         self._events = events
         self._links: dict[PeerId, Link] = {}
         self._dials: dict[PeerId, _DialAttempt] = {}
         self._incarnations: dict[PeerId, Incarnation] = {}
         self._previous: dict[PeerId, str] = {}
-        """Nonce of the newest link with each peer."""
+        """Nonce of the newest link with each peer. The next handshake names it, to show that it replaces that link."""
         self._begun: dict[PeerId, PartialTensor] = {}
         """The partly received tensor of each peer whose newest link has ended, kept so that its transfer can resume."""
         self._flooders: dict[PeerId, float] = {}
         """Peers that have sent too many frames, with the loop's time until which they get no link."""
         self._tasks = transport.Tasks()
         self._changes = 0
-        """Value of ``Community.changes`` for which the membership of linked peers was checked."""
+        """The community's change counter when linked peers were last checked for exclusion; a new value repeats the check."""
         self._stopped = False
 
     # --- the port ------------------------------------------------------------------------------------------
@@ -210,7 +210,7 @@ class LinkHub:
                 self._events.link_down(peer, "; ".join(reasons) or "it has no address that can be reached from here")
 
     async def _open(self, dial: _DialAttempt, peer: PeerId, address: str, channel: Any) -> Link | None:
-        """The handshake of the connecting side; ``None`` if the attempt was superseded. Raises a :class:`DCNRError`."""
+        """Do the dialing side's handshake, and return the new link; ``None`` if the attempt was superseded. Raises :class:`DCNRError`."""
         nonce = secrets.token_hex(16)
         call = dial.call = channel.stream_stream(METHOD)()
         timer = asyncio.get_running_loop().call_later(self.limits.dial_timeout_s, call.cancel)
@@ -276,7 +276,7 @@ class LinkHub:
     # --- accepting -----------------------------------------------------------------------------------------
 
     async def serve(self, _requests: Any, context: Any) -> None:
-        """The handler of ``PNode.Link``."""
+        """Handle the RPC ``PNode.Link``: check the peer that connects, answer its handshake, and run the link until it ends."""
         try:
             if self.security is not None:
                 self.security.admit(context, "Link")
@@ -384,7 +384,7 @@ class LinkHub:
         self._flooders.pop(remote.peer, None)
 
     def _check_incarnation(self, remote: Descriptor) -> None:
-        """Raises :class:`Refused` for an old incarnation. A newer one ends the links of the previous one."""
+        """Raises :class:`Refused` for a peer's old incarnation, or a second process with its home. A newer one ends the old link."""
         known = self._incarnations.get(remote.peer)
         if known is not None and remote.incarnation.boot < known.boot:
             raise Refused(
@@ -473,7 +473,7 @@ def _handshake(hello: link_pb2.Hello, here: PartialTensor | None) -> Handshake:
 
 
 async def _handshake_error(call: Any) -> DCNRError:
-    """The error after a failed read or write: the peer's refusal, or that it does not answer."""
+    """Returns the error of a link's failed handshake: the peer's refusal, or :class:`Unreachable`."""
     call.cancel()
     code, details = await call.code(), await call.details()
     match code:

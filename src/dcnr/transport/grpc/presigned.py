@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.errors import Unreachable
 
 _SILENCE_MOST_S = 5.0
-"""If no byte arrives for this long, the object is read through the orchestrator instead."""
+"""Read timeout for a presigned URL of the store. After it, the object is read through the orchestrator instead."""
 
 
 class _NoRedirect(urllib.request.HTTPRedirectHandler):
@@ -23,7 +23,7 @@ _OPENER = urllib.request.build_opener(_NoRedirect)
 
 
 def fetch(url: str, size: int) -> bytes:
-    """Read ``size`` bytes without checking their hash. Blocks. Raises :class:`Unreachable` for every failure."""
+    """Download ``size`` bytes from a presigned URL, without checking their hash. Blocks. Raises :class:`Unreachable` for every failure."""
     if not url.startswith(("http://", "https://")):
         raise Unreachable("a signed URL must start with http:// or https://")
     try:

@@ -11,9 +11,9 @@ class TransferProgress:
     """The bytes that a transfer has delivered, shared by all its attempts."""
 
     arrived: int = 0
-    """Bytes that the receiver has."""
+    """Bytes of the transferred object that its receiver has so far."""
     at: float | None = None
-    """Loop time at which the last bytes arrived; ``None`` = none have."""
+    """Event loop time at which the transfer last advanced, from which its retry deadline counts; ``None`` = it has not."""
 
     def reached(self, arrived: int) -> None:
         """Record that the receiver has ``arrived`` bytes. If it has dropped earlier ones, they count again when they arrive again."""

@@ -78,17 +78,17 @@ class Reach:
         )
         self._relays: dict[str, _RelayState] = {}
         self._names: dict[str, PeerId] = {}
-        """Peer id of the orchestrator that has answered at each address."""
+        """Peer id of the orchestrator at each address that has answered a dial-back request."""
         self._lock = asyncio.Lock()
-        """Held during a reachability check."""
+        """Lock that lets only one check of this process's reachability, or one change of its relays, run at a time."""
         self._begun = asyncio.Event()
-        """Set after the first reachability check."""
+        """Event that is set after the first check of whether others can connect to this process; the periodic checks wait for it."""
         self._check_at = 0.0
-        """When the next check is due, in seconds of the loop."""
+        """Event loop time at which to check again whether others can connect to this process."""
         self._map_at = 0.0
         """When the router is next asked for a port mapping, in seconds of the loop."""
         self._changed = asyncio.Event()
-        """Set when a relay can be used or was lost."""
+        """Event that wakes the reachability loop when a relay has become usable, was lost, or may be retried."""
         self._verdict: ReachabilityVerdict | None = None
         self._announced: tuple[frozenset[str], tuple[str, ...]] | None = None
 
@@ -162,7 +162,7 @@ class Reach:
     async def _ask(
         self, facts: ReachabilityFacts, orchestrators: Sequence[str], ports: Sequence[int]
     ) -> ReachabilityFacts:
-        """Ask others to connect to these ports."""
+        """Ask orchestrators to dial back to these ports of this machine. Returns ``facts`` with their results."""
         asked = orchestrators[: self._limits.reach_asked]
         answers: list[DialBackResult] = []
         problem = "no orchestrator has answered yet"
@@ -238,7 +238,7 @@ class Reach:
 
     @property
     def _addresses(self) -> tuple[str, ...]:
-        """The addresses to announce, the best first."""
+        """The addresses at which others can reach this process, the best first, as they are announced to orchestrators."""
         return self._facts.addresses[: self._limits.addresses_most]
 
     @property

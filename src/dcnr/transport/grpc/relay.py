@@ -42,22 +42,22 @@ def _admit_later(_context: Any, _call: str) -> None: ...
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Attached:
-    """A peer that waits here for connections."""
+    """A relay's state for one peer behind NAT that keeps a call open to it, in order to be told of incoming connections."""
 
     new_connections: asyncio.Queue[str | None] = field(default_factory=asyncio.Queue)
-    """Ids of new connections; ``None`` ends the call."""
+    """Ids of incoming connections that the relay has yet to announce to the peer behind NAT; ``None`` ends that peer's call."""
     pacer: Pacer
     callers: Counter[PeerId] = field(default_factory=Counter)
-    """Connections by the member that has opened them; '' = unknown."""
+    """Number of relayed connections to this peer, by the peer that opened them ('' = unknown), for the relay's limits."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _RelayedConnection:
     pacer: Pacer
     accepted: asyncio.Future[Any] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
-    """The context of the call that accepts it."""
+    """Future of the gRPC context of the ``Accept`` call with which the peer behind NAT picks up this relayed connection."""
     moved: bool = True
-    """Whether bytes have passed since the last idle check."""
+    """Whether the relay has forwarded bytes on this connection since its last idle check; if not, it closes the connection."""
     over: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -69,7 +69,7 @@ class Relay:
         self._pace = pace or BandwidthLimits()
         self._attached: dict[PeerId, _Attached] = {}
         self._waiting: dict[str, _RelayedConnection] = {}
-        """Connections that the attached peer has not accepted yet."""
+        """Relayed connections, by id, that the peer behind NAT has not accepted yet."""
         self._open: set[_RelayedConnection] = set()
         self._tasks = transport.Tasks()
 
@@ -173,7 +173,7 @@ class Relay:
             connection.over.set()
 
     async def _read_target(self, context: Any) -> str:
-        """Returns the target in the first message of a call: a peer id or a connection id."""
+        """Read whom a call to the relay is for from its first message: a peer id (``Connect``) or a connection id (``Accept``)."""
         reading = self._tasks.own(asyncio.create_task(context.read()))
         await asyncio.wait({reading}, timeout=self._limits.dial_timeout_s)
         if not reading.done() or reading.exception() is not None or reading.result() is transport.EOF:

@@ -53,9 +53,9 @@ logger = logging.getLogger(__name__)
 _EVERY = {"0.0.0.0": (socket.AF_INET,), "[::]": (socket.AF_INET, socket.AF_INET6)}
 """Wildcard hosts, each with the address families that it covers."""
 _ADDRESSES_INTERVAL_S = 5.0
-"""Pause between searches for new addresses of this machine."""
+"""Interval at which a server on a wildcard address looks for new IP addresses of this machine, to listen on them too."""
 _ATTEMPTS = 20
-"""Number of ports that are tried if any free one may be used."""
+"""Number of ports that a server tries for port 0, to find one that is free at all its addresses."""
 
 
 class Server:
@@ -221,7 +221,7 @@ def _own_addresses(host: str) -> list[str]:
 
 
 def _bind(address: str, port: int) -> None:
-    """Bind a socket and close it again. Raises ``OSError``."""
+    """Test whether an address and port can be bound, with a socket that is closed at once. Raises ``OSError`` if not."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind((address, port))
@@ -292,7 +292,7 @@ def _link_handler(hub: LinkHub) -> Any:
 
 
 def _handler(service: ServiceDescriptor, methods: dict[str, Callable[..., Any]], admit: status.Admit) -> Any:
-    """A service whose methods receive and return protobuf messages. Errors become gRPC statuses."""
+    """Returns the gRPC handler of a service from its ``methods``. ``admit`` authorizes each call, and errors become gRPC statuses."""
     makers = {
         (False, False): grpc.unary_unary_rpc_method_handler,
         (False, True): grpc.unary_stream_rpc_method_handler,
@@ -456,7 +456,7 @@ def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..
 def _object_methods(
     data: ObjectService, limits: Limits, admit: status.Admit, uplink: Uplink | None = None
 ) -> dict[str, Callable[..., Any]]:
-    """Returns the handlers that upload and download objects. ``uplink``: that of a PNode; ``None`` for an orchestrator."""
+    """Returns the RPC handlers for uploads and downloads of objects. ``uplink``: a PNode's send window; ``None`` for an orchestrator."""
 
     def check(context: Any, key: str) -> None:
         """Authorize an upload: dataset shards need the right to add datasets. Objects of sessions have tokens instead."""
@@ -501,7 +501,7 @@ def _object_methods(
 
 
 async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes, None]:
-    """The bytes of an upload after ``first``. Raises :class:`WireError` if their number differs from the announced one."""
+    """Yield the bytes of an upload, from its ``first`` message on. Raises :class:`WireError` if their number is not the announced one."""
     chunk, size = first, 0
     while chunk is not transport.EOF:
         size += len(chunk.data)

@@ -16,9 +16,9 @@ Admit = Callable[[Any, str], object]
 _KIND = "dcnr-error-kind"
 _REASON = "dcnr-error-reason-bin"
 _REASON_BYTES = 60_000
-"""Largest error text in the metadata: more than the problems of a model file, less than the limit of our clients."""
+"""Largest error text in a failed call's gRPC metadata: enough for all problems of a model file, and below our clients' limit."""
 _DETAILS_CHARACTERS = 500
-"""Largest status message, for clients that do not read the metadata. Both must fit into their default of 8 KiB."""
+"""Longest gRPC status message, for clients that do not read the metadata. Both must fit into their default limit of 8 KiB."""
 
 _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
     (errors.NotFound, grpc.StatusCode.NOT_FOUND),
@@ -37,7 +37,7 @@ _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
     (errors.Refused, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.DCNRError, grpc.StatusCode.ABORTED),
 )
-"""Statuses by error class. The first class that matches is used."""
+"""The gRPC status code with which each DCNR error class ends a call. The first class that matches is used."""
 
 
 def error_class(kind: str) -> type[DCNRError]:

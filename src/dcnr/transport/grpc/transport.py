@@ -1,4 +1,4 @@
-"""All options of grpcio, with workarounds. The rest of this package only uses these functions."""
+"""Helpers around grpcio for the rest of this package: channel and server options, and workarounds for its cancellation bugs."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ logger = logging.getLogger(__name__)
 BROKEN = (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
 """Exceptions of grpc.aio for a read or write after the call has ended."""
 _SLACK_BYTES = 1 << 20
-"""Bytes of a message in addition to its payload, such as the placement in a ticket."""
+"""Headroom in the size limit of a gRPC message for what it has beside its payload, such as the placement in a ticket."""
 _METADATA_BYTES = 128 << 10
 """Largest gRPC metadata. It contains the reasons of refusals, and a model file may have hundreds of problems."""
 
 
 EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]
-"""Result of a read after the last message."""
+"""Sentinel that a read of a gRPC stream returns after the last message."""
 
 
 def message_bytes(limits: Limits) -> int:
@@ -68,7 +68,7 @@ def channel_options(limits: Limits, receive_bytes: int, http_proxy: str = "") ->
 
 
 async def direct(address: str) -> str:
-    """The default route, which leaves an address for gRPC to resolve."""
+    """Returns ``address`` unchanged: the default for ``Channels.route``, which uses no relay."""
     return address
 
 

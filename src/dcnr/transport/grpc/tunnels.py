@@ -54,7 +54,7 @@ class _Socket:
     target: str
     server: asyncio.Server
     ready: deque[_RelayStream] = field(default_factory=deque)
-    """Connections through the relay that gRPC has not used yet."""
+    """Connections through the relay that were opened in advance, and wait for gRPC to connect to this local socket."""
     open: int = 0
     used_at: float = 0.0
 
@@ -75,7 +75,7 @@ class Tunnels:
         self._sockets: dict[str, _Socket] = {}
         self._tasks = transport.Tasks()
         self.attached = 0
-        """Number of relays through which others can connect to this process."""
+        """Number of relays through which others can currently connect to this process."""
         self.networks: frozenset[str] = frozenset()
         """The local networks to which this process belongs."""
         self.orchestrator: Callable[[PeerId], str] = _unknown
@@ -170,7 +170,7 @@ class Tunnels:
         return _Socket(target=f"127.0.0.1:{server.sockets[0].getsockname()[1]}", server=server)
 
     def _open_folder(self) -> str:
-        """Make the folder for local sockets. Returns a path of it that gRPC and the system take."""
+        """Create the folder for the tunnels' Unix sockets. Returns a path to it that is short and plain enough for a socket address."""
         self.folder = (self.folder or Path(tempfile.mkdtemp(prefix="dcnr-"))).absolute()
         self.folder.mkdir(mode=0o700, exist_ok=True)
         self._folder_path = str(self.folder)

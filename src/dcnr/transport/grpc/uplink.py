@@ -25,9 +25,9 @@ class Uplink:
         self._limits = limits
         self.state = ConnectionState(limits, Instant(0.0), peer_acks=True)
         self._before = self.state
-        """The estimate from before the last idle pause, or an earlier one that saturated the uplink."""
+        """Estimate of the uplink's speed from before the last idle pause, or an earlier one that was measured at saturation."""
         self._in_flight: Counter[ConnectionWindow] = Counter()
-        """Bytes in flight, by connection."""
+        """Unacknowledged bytes of object transfers on this machine's uplink, by connection."""
         self._arrived = 0
         self._used_at = Instant(0.0)
         self._turn = asyncio.Lock()
@@ -39,7 +39,7 @@ class Uplink:
         return self._before if self._before.saturated and not self.state.saturated else self.state
 
     def wake(self) -> None:
-        """Restart the measurement after an idle pause, because the receivers may be others. Call it before sizing a piece."""
+        """Restart measuring the uplink's speed after an idle pause, because the receivers may be others. Call it before sizing a piece."""
         if not self._in_flight and _now() - self._used_at > self._limits.uplink_pause_s:
             self._before, self._arrived, self._used_at = self.measured, 0, _now()
             self.state = ConnectionState(self._limits, _now(), peer_acks=True)

@@ -32,7 +32,7 @@ from dcnr.transport.grpc.uplink import ConnectionWindow
 
 @dataclass(slots=True, kw_only=True)
 class OutgoingObject:
-    """An object to send, and what the receiver has reported."""
+    """Sender's state of one resumable upload, kept across retries: the object, the upload's id (``name``) and its progress."""
 
     key: str
     token: str
@@ -52,8 +52,8 @@ async def read(data: Content, start: int, size: int) -> bytes:
 async def send(
     call: Any, upload: OutgoingObject, limits: Limits, pacer: Pacer, monitor: CallMonitor, window: ConnectionWindow
 ) -> None:
-    """Send the bytes that the receiver does not have yet, and end ``call``. ``monitor`` and ``window`` are those of its connection. Raises
-    the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
+    """Upload the part of an object that the receiver lacks, and end ``call``. ``monitor`` and ``window`` are those of its connection.
+    Raises the receiver's error, :class:`Unreachable` if it is silent, grpc's own errors, and those of reading the object."""
     loop = asyncio.get_running_loop()
     state = ConnectionState(limits, Instant(loop.time()), peer_acks=True)
     begun = asyncio.Event()
@@ -86,7 +86,7 @@ async def send(
     tick()
 
     def failure() -> BaseException | None:
-        """Why the object could not be written, if that is not the fault of the connection."""
+        """Returns the exception of the task that sends the object, unless it is only a broken connection; otherwise ``None``."""
         error = writing.exception() if writing.done() and not writing.cancelled() else None
         return None if isinstance(error, BROKEN) else error
 
@@ -139,7 +139,7 @@ class _IncomingObject:
         self.key, self.token, self.size = first.key, first.token, first.size
         self.read_bytes = 0
         self.changed = asyncio.Event()
-        """Set when a progress report is due."""
+        """Event that makes the receiver of an upload report its progress, or the outcome, to the sender at once."""
         self.call: Any = None
         self.expiry: asyncio.TimerHandle | None = None
         """Timer that drops the upload; it runs while no call continues it."""
@@ -147,7 +147,7 @@ class _IncomingObject:
         self.reading_began = asyncio.Event()
         """Set when the store starts reading the bytes, or the outcome is known: the object may already exist."""
         self.idle = asyncio.Event()
-        """Set while no call is being read."""
+        """Event that is set while this upload reads from no gRPC call, so that a new call can take over."""
         self.idle.set()
         self.work = asyncio.create_task(self._store(data), name=f"take {self.key}")
         self.work.add_done_callback(self._ended)
@@ -201,7 +201,7 @@ class _IncomingObject:
                     self.changed.set()
 
     async def _of_call(self, call: Any) -> AsyncGenerator[bytes, None]:
-        """The bytes of one call, until it breaks or the object is complete."""
+        """Yield the upload's bytes that arrive over one gRPC call, until it breaks or the object is complete."""
         while self.read_bytes < self.size:
             try:
                 chunk = await transport.read(call)
@@ -241,7 +241,7 @@ class UploadReceiver:
         self._arriving: dict[str, _IncomingObject] = {}
 
     async def serve(self, _requests: Any, context: Any) -> None:
-        """The handler of ``Data.SendObject``."""
+        """Handle ``Data.SendObject``: start or resume receiving an upload, and report its progress and outcome to the sender."""
         first = await transport.read(context)
         if first is transport.EOF:
             return
@@ -296,7 +296,7 @@ class UploadReceiver:
         return known
 
     async def _end(self, context: Any, error: DCNRError | None) -> None:
-        """Send the last answer. The sender ends the call after it has read it."""
+        """Tell the sender that its upload was stored, or the error. The sender ends the call after it has read this."""
         kind = "" if error is None else type(error).__name__
         reason = "" if error is None else str(error)
         await context.write(services_pb2.ObjectProgress(stored=error is None, error=kind, reason=reason))
