@@ -17,7 +17,7 @@ T = TypeVar("T")
 ENDING_S = 1.5
 """Longest time that program exit waits for canceled work to delete its temporary files."""
 _ending: set[threading.Thread] = set()
-"""Threads that have noticed their cancellation and are cleaning up."""
+"""Background threads whose work was canceled and that are still cleaning up; program exit waits briefly for them."""
 
 
 class Stopped(DCNRError):

@@ -83,7 +83,7 @@ class LoopThread:
             )
 
     def iterate(self, items: AsyncIterator[T]) -> Generator[T]:
-        """Yield the items of an asynchronous iterator."""
+        """Turn an asynchronous iterator into a blocking generator, by fetching each item on this thread's event loop."""
         end = object()
         asking: asyncio.Task[Any] | None = None
 
@@ -196,7 +196,7 @@ class Run(Blocking[AsyncRun]):
 
     @property
     def losses(self) -> Losses:
-        """Loss per step, for the steps that this object has seen."""
+        """The session's training loss by step, for the steps whose events this client has received."""
         return self._wrapped.losses
 
     def __repr__(self) -> str:
@@ -318,7 +318,7 @@ class Client(Blocking[AsyncClient]):
     delete_data = waits(AsyncClient.delete_data)
 
     def columns(self, ref: RowsRef) -> dict[str, Any]:
-        """Read rows of a dataset with a token from :meth:`Run.files`: column to array of shape [rows, ...]."""
+        """Read examples of a dataset with an access token from :meth:`Run.files`. Returns an array [examples, ...] per column."""
         return self._loop.run(self._wrapped.data.columns(ref))
 
     status = waits(AsyncClient.status)

@@ -37,10 +37,11 @@ TOKENIZER = "bpe:4096"
 
 
 class AsyncClient(ReleaseRequests):
-    """A client of one network: see :class:`~dcnr.client.requests.Requests` for its address and most of its methods."""
+    """The asynchronous client of a DCNR network, which registers models, uploads datasets and starts training sessions. Its address and its
+    other methods are described in :class:`~dcnr.client.requests.Requests`."""
 
     async def session(self, name: str) -> AsyncRun:
-        """Find a session by id or unique prefix of an id. Raises :class:`UnknownName`."""
+        """Find a session by name, id or unique prefix of an id, and return a handle for following it. Raises :class:`UnknownName`."""
         info = await self.find(name)
         run = AsyncRun(self, info.session)
         run.heard(info)

@@ -17,7 +17,8 @@ from dcnr.session.dataset import Column, Manifest, Shard, Split, kept_name, shar
 
 
 def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Manifest:
-    """Returns the manifest of the converted copy, still with the original's shards. Class numbers that become floats are also kept."""
+    """Returns the manifest for a copy of a dataset whose columns are as ``needed``, still with the original's shards. Class columns that
+    become floats are also kept as integers."""
     labelled = {entry.column for entry in manifest.classes}
     real = [column for column in manifest.stored if column.name in labelled - _integer_columns(needed, manifest)]
     kept = {column.name: kept_name(column.name, column.name) for column in real}
@@ -42,12 +43,13 @@ def planned(manifest: Manifest, needed: Mapping[str, Column], name: str) -> Mani
 
 
 def _integer_columns(needed: Mapping[str, Column], manifest: Manifest) -> set[str]:
-    """Returns the names of the copy's integer columns."""
+    """Returns the names of the columns that are int64 in the dataset's converted copy."""
     return {column.name for column in manifest.stored if needed.get(column.name, column).dtype == "int64"}
 
 
 async def existing(data: DataCalls, plan: Manifest) -> DatasetId | None:
-    """Returns the id of the converted copy if an earlier session has made it. It is found by its name, which names the original."""
+    """Returns the id of a dataset's copy with converted dtypes, if an earlier session made it. Its name, by which it is found, names the
+    original."""
     try:
         dataset, stored = await data.get_dataset(plan.name)
     except NotFound:
@@ -88,7 +90,7 @@ async def converted(data: DataCalls, manifest: Manifest, plan: Manifest, on_prog
 
 
 async def _shard(data: DataCalls, shard: Shard, old: Column, new: Column) -> Shard:
-    """Convert a shard and upload it."""
+    """Download a shard of a dataset column, convert it to the dtype of ``new``, and upload it. Returns the new shard."""
     made = await asyncio.to_thread(_bytes, await data.get_dataset_object(shard_key(shard.sha256)), old, new)
     sha256 = Sha256(hashlib.sha256(made).hexdigest())
     await data.put_dataset_object(shard_key(sha256), made)

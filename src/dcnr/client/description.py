@@ -13,7 +13,7 @@ from dcnr.session.notices import NOTICES, Level
 from dcnr.trust.verdict import FAILED
 
 FIRST_PHASE, LAST_PHASE = "detected", "regained"
-"""Names of the first and the last phase of a recovery."""
+"""Names of the first and last phase of a session's recovery from a lost PNode, as ``RecoveryPhase`` events give them."""
 SPEED_STEPS = 20
 """Number of recent steps over which throughput is averaged."""
 SPEED_SECONDS = 0.2

@@ -39,14 +39,14 @@ class DataFitter:
 
     client: Requests
     written: Definition
-    """The model as the user gave it."""
+    """The definition of the model to train as the user wrote it, which still says which dataset columns it reads."""
     recipe: Recipe
     options: TrainOptions
     learned: Learned | None
     """Tokenizer and class numbers of the initial weights, if these come from a session or a release."""
 
     async def added(self, toolkit: Toolkit, source: DataSource, definition: Definition) -> tuple[DatasetId, Choice]:
-        """Prepare new data, which are uploaded only if they fit the model. ``definition``: as it is registered."""
+        """Prepare a new session's files or arrays, and upload them if they fit the model, whose registered form is ``definition``."""
         options, columns, classes = self.options, self.options.columns or {}, as_names(self.options.classes)
         made = made_of_several(columns)
         mapping = {name: name if name in made else str(given) for name, given in columns.items()}

@@ -43,7 +43,7 @@ class ForwardInputs:
     """Dtype and shape of each output for one example, with sequences of the given length."""
     rows: int
     batch: int
-    """Maximum batch size."""
+    """Most examples that one request of this forward pass may carry, given the size limits of inputs and outputs."""
 
     def cut(self, first: int, count: int) -> tuple[InlineTensor, ...]:
         parts = {name: tensor[first : first + count] for name, tensor in self.tensors.items()}
@@ -54,7 +54,7 @@ class ForwardInputs:
 
 
 def needed(definition: Definition) -> dict[str, InputSpec]:
-    """The inputs on which the outputs depend. Raises :class:`UsageError` for a model without outputs."""
+    """Returns the model inputs that a forward pass needs: those on which outputs depend. Raises :class:`UsageError` without outputs."""
     network = analyse(definition)
     if not network.results:
         raise UsageError(f"model {definition.name!r} has neither an output nor a cost: a forward pass needs one")
@@ -114,7 +114,7 @@ def check(definition: Definition, given: Mapping[str, Any], limits: Limits) -> F
 
 
 def _array(given: Any) -> Array | str:
-    """Returns the array, or a text that says what is wrong."""
+    """Converts an input of a forward pass to a numpy array; returns an error text instead if its rows differ in shape."""
     try:
         return np.asarray(given)
     except ValueError:

@@ -1,7 +1,7 @@
 """The client's side of inference: requests go directly to the PNodes with a replica of the model, with failover between them.
 
-The client keeps the request and the tokens so far. If a replica is lost, another one prefills them and continues. Within a serving class it
-samples the same tokens, because the random numbers depend only on seed and position.
+The client keeps the request and the tokens so far. If a replica is lost, another one prefills them and continues. If both compute the same
+bits (one serving class), it samples the same tokens, because the random numbers depend only on seed and position.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ATTEMPTS = 8
 
 
 async def choose_generator(answers: Answers, *, tokens: int | None = None, training: bool = False) -> Model | None:
-    """The rule that chooses the generator. Returns the model if KV-cached replicas generate, or ``None`` for :func:`uncached_tokens`.
+    """Decides how to generate text. Returns the served model to use KV-cached replicas, or ``None`` to use :func:`uncached_tokens`.
 
     Replicas are used for every model that supports a KV cache. A single request, which gives its total length as ``tokens``, also does
     without them if it exceeds the context or no PNode can host a replica. So does one to a session that is ``training``: its weights are on
@@ -59,7 +59,7 @@ class _Backoff:
     """The backoff state of a replica that has failed."""
 
     count: int
-    """Number of consecutive failures. Requests that were lost together count as one."""
+    """Consecutive failures of a replica, which set the length of its backoff. Requests that were lost together count as one."""
     at: float
     until: float
     """Loop time until which the replica gets no requests."""
@@ -73,14 +73,14 @@ class Answers:
         self._client, self._target = client, target
         self._replicas = ReplicaTracker(client, target, precision)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
-        """Backoff of the replicas that have failed, by :func:`_identity`."""
+        """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
         self._open_requests: dict[str, int] = {}
         """Number of this client's open requests at each replica, by the replica's access token."""
         self._failover = _FailoverQueue()
         self._unsigned: set[PeerId] = set()
         """Untrusted PNodes that did not sign a response correctly. They get no more requests."""
         self._reports: set[asyncio.Task[None]] = set()
-        """Tasks that are sending receipts to an orchestrator."""
+        """Tasks that forward untrusted PNodes' signed receipts of their responses to an orchestrator, for audits."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -106,7 +106,7 @@ class Answers:
 
     @property
     def reason(self) -> str:
-        """The reason why there is no replica, as known after :meth:`model`; '' = one is ready or loading."""
+        """Why no PNode hosts a replica of the model, as known after :meth:`model`; '' = one is ready or loading."""
         return self._replicas.reason
 
     async def fits(self, tokens: int) -> bool:
@@ -269,7 +269,7 @@ class Answers:
         return 0.0 if failure is None else failure.until
 
     def _cost(self, replica: m.Replica) -> tuple[bool, bool, float]:
-        """Sort key for the replica of one more request. Untrusted PNodes get the requests that trusted ones have no time for."""
+        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then by expected latency."""
         others = max(replica.open + replica.waiting, self._open_requests.get(replica.token, 0))
         return replica.waiting > 0, replica.audited, replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
 
@@ -316,17 +316,17 @@ class _Completion:
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
-    """Loop time of the newest chunk, or of the start."""
+    """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)
     finish: str = ""
     serving_class: str = ""
-    """Serving class of the replica that was used last. A failover prefers the same one."""
+    """Numeric class for inference of the replica that last served this request. Failover prefers it, to get the same tokens."""
     lost: DCNRError | None = None
-    """The error with which the last replica failed."""
+    """The error with which a replica last failed this request, causing a failover; ``None`` = none has."""
     attempts: int = 0
-    """Number of consecutive replicas that failed without progress."""
+    """Number of replicas in a row that failed this request without producing anything; too many end the request."""
     origin: TokenChunk = field(default_factory=lambda: TokenChunk(fingerprint=""))
-    """An empty chunk that identifies the replica that was used last."""
+    """Template for the chunks that the caller gets: it has no tokens, but names the PNode and weights that serve the request."""
     scored: int = 0
     """Number of the prompt's tokens whose logprobs have arrived."""
     _scored_by_replica: int = 0
@@ -375,7 +375,7 @@ class _FailoverQueue:
         self._count = 0
 
     async def acquire(self, length: int, concurrency: int) -> None:
-        """Waits for one of ``concurrency`` turns. ``length``: the tokens to prefill."""
+        """Waits until a request may resume on another replica: ``concurrency`` at a time, the shortest prefill (``length``) first."""
         self._count += 1
         turn = asyncio.get_running_loop().create_future()
         heapq.heappush(self._waiting, (length, self._count, turn))
@@ -389,7 +389,7 @@ class _FailoverQueue:
             raise
 
     def release(self) -> None:
-        """Ends a turn, so that the next request resumes."""
+        """Frees a request's slot in the failover queue, so that the next waiting request resumes on a replica."""
         self._taken -= 1
         self._next(self._taken + 1)
 
@@ -402,4 +402,4 @@ class _FailoverQueue:
 
 
 _TOGETHER_S = 0.05
-"""Time within which all connections to a lost PNode end."""
+"""Delay before failed-over requests resume, so that all that lost the same PNode are queued and the shortest goes first."""

@@ -41,5 +41,5 @@ class Losses(dict[int, float]):
 
     @property
     def complete_to(self) -> int:
-        """The last step before the first one that is missing."""
+        """The step up to which the loss of every step is known, without a gap; 0 if that of step 1 is missing."""
         return next(step for step in count(1) if step not in self) - 1

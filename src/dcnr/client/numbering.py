@@ -71,6 +71,6 @@ async def numbered(
 
 
 def checked(source: Learned, definition: Definition, choice: Choice, manifest: Manifest) -> Choice:
-    """Checks a dataset's token and class numbers (:func:`check_numbers`), and returns ``choice`` with the resulting warnings."""
+    """Checks that a dataset numbers tokens and classes as the initial weights (``source``) do. Returns ``choice`` with any warnings."""
     remarks = check_numbers(source, definition, choice.columns, manifest)
     return replace(choice, remarks=(*choice.remarks, *remarks))

@@ -25,7 +25,7 @@ class OrchestratorPool:
         self._toolkit = toolkit
         self._addresses = [a for part in address.split(",") if (a := part.strip())] or [address]
         self._connections: dict[str, tuple[Calls, DataCalls]] = {}
-        """Open connections by address, including former ones, which running calls may still need."""
+        """Connections to each orchestrator and its data service, by address. They stay open after a failover, for running calls."""
         self._hung_until: dict[str, float] = {}
         """Addresses of orchestrators that hang, with the loop's time until which they are not asked again."""
         self._asked_for_others = False

@@ -82,7 +82,7 @@ Progress = Callable[[str, int, int], None]
 Understood = Mapping[str, str]
 """A summary of prepared data for the user: headings and values, in order."""
 REMARKS = ("read as", "new labels", "similar labels", "left out", "missing", "held out", "looks like")
-"""The headings of :data:`Understood` that are shown as warnings, because a user may not expect them."""
+"""Headings in the summary of prepared data whose entries are shown as warnings, because a user may not expect them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,19 +104,19 @@ class ReadOptions:
     dask: str = ""
     copy: bool = False
     columns: Wanted = field(default_factory=dict)
-    """New columns that are combined from others, by name."""
+    """New dataset columns to build while reading: each name, with the file's columns that are combined into it."""
     named: tuple[str, ...] = ()
-    """Columns that a model reads under their own names. They are kept even if they look like an index, and no range includes them."""
+    """Table columns that the model reads by name. They are kept even if they look like an index, and no range ``a..d`` includes them."""
     tokenizer_data: bytes = b""
     """Content of an existing ``tokenizer.json`` to use; ``tokenizer`` then only describes it."""
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Generation defaults of the release that ``tokenizer_data`` is from, which name the separator token between documents."""
     labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Class labels whose numbers are already fixed, by column."""
+    """For each column, class labels in the order in which earlier training numbered them; new data must keep these numbers."""
 
 
 ChooseColumns = Callable[[Sequence[str]], tuple[Mapping[str, Sequence[str]], Collection[str]]]
-"""Callback that gets a file's column names, and returns the columns of each input and those that no range may include."""
+"""Callback that gets a file's column names, and returns the columns of each model input, and the targets that ranges (``a..d``) skip."""
 
 
 class Prepared(Protocol):
@@ -158,12 +158,12 @@ class Pretrained(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """Total size of the weight files."""
+        """Total size in bytes of the pretrained model's weight files."""
         ...
 
     @property
     def tokenizer(self) -> bytes:
-        """A ``tokenizer.json``; empty = there is none."""
+        """Content of the pretrained model's ``tokenizer.json``; empty = there is none."""
         ...
 
     @property
@@ -184,7 +184,7 @@ class Pretrained(Protocol):
 
     @property
     def ignored(self) -> tuple[str, ...]:
-        """Settings that DCNR does not know, and therefore ignores."""
+        """Settings in the pretrained model's configuration that DCNR does not know, and therefore ignores."""
         ...
 
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
@@ -205,4 +205,4 @@ class Toolkit:
     load_tokenizer: Callable[[bytes], Tokenizer]
     load_network: Callable[[Path], Definition]
     community: str = ""
-    """The community whose orchestrators the connections lead to; '' = a network without identities."""
+    """Id of the community that the client connects to; '' = a network without TLS and identities."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from rich.progress import Progress
 
 UPDATE_S = 0.1
-"""Shortest time between two updates in a notebook: each is a message to the browser."""
+"""Shortest time between two updates of a progress bar in a notebook: each is a message to the browser."""
 
 Update = Callable[[int, int, str], None]
 """Callback that updates a progress bar with the amount done, the total, and a text."""
@@ -27,10 +27,10 @@ Update = Callable[[int, int, str], None]
 
 @contextmanager
 def progress_bar(enabled: bool = True) -> Iterator[Update]:
-    """Yield the function that updates the bar.
+    """Show a progress bar while the block runs, and yield the function that updates it.
 
-    It is HTML in a notebook, which needs no widgets and stays in the saved file. Elsewhere it is on standard error if that is a
-    terminal, so that the output of scripts only contains what they print.
+    It is HTML in a notebook, which needs no widgets and stays in the saved file. Elsewhere it is on standard error if that is a terminal,
+    so that the output of scripts only contains what they print.
     """
     if enabled and _in_notebook():
         bar = _NotebookBar()
@@ -86,7 +86,7 @@ class _NotebookBar:
             self.show()
 
     def show(self) -> None:
-        """Show the latest update, unless it is shown already."""
+        """Draw the newest state of the progress bar in the notebook, unless it is shown already."""
         if self._latest == self._shown:
             return
         if self._handle is None:
@@ -97,7 +97,7 @@ class _NotebookBar:
 
 
 class _Terminal:
-    """All bars on standard error. Bars of several threads and tasks must be drawn together, below each other."""
+    """Draws all progress bars of this process on standard error: those of several threads and tasks must share one display."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

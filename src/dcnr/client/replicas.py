@@ -34,7 +34,7 @@ class InferenceRequests(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Model:
-    """The model version that replicas serve. It changes when a release is promoted, and when a session has a newer checkpoint."""
+    """A client's description of the model version that replicas serve. It changes with a newly promoted release or a newer checkpoint."""
 
     name: str
     """The name under which the client requested the model."""
@@ -45,7 +45,7 @@ class Model:
     tokenizer: str
     """The sha256 of the tokenizer's file, for :meth:`~dcnr.client.requests.Requests.tokenizer_of`; '' = there is none."""
     release: Release | None
-    """The release with these weights, or from which their session started. It has the chat template and the sampling defaults."""
+    """The release that is served, or from which the served session started. It has the chat template and the sampling defaults."""
     session: str
     """The session whose checkpoint is served; '' = the weights are those of the release."""
     step: int
@@ -56,13 +56,13 @@ class ReplicaTracker:
 
     def __init__(self, client: InferenceRequests, target: str, precision: str) -> None:
         self.ready: tuple[m.Replica, ...] = ()
-        """The replicas that accept requests now."""
+        """The model's replicas that accept inference requests now, according to the orchestrator's newest update."""
         self.distrusted: frozenset[PeerId] = frozenset()
-        """PNodes whose results were wrong lately."""
+        """PNodes whose results the orchestrator has recently found wrong; the client abandons responses that they are streaming."""
         self.reason = ""
-        """The reason why no replica is ready or loading."""
+        """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
         self.moved_at = 0.0
-        """Loop time of the orchestrator's newest update."""
+        """Event loop time of the orchestrator's last update on the replicas. Each restarts the timeout of requests that wait for one."""
         self._client = client
         self._request = m.FollowReplicas(target=target, precision=precision)
         self._model: Model | None = None
@@ -74,7 +74,7 @@ class ReplicaTracker:
 
     @contextlib.contextmanager
     def used(self) -> Iterator[None]:
-        """Keeps the subscription open during the block, and for ``serving_ttl_s`` after the last use."""
+        """Keeps the subscription to the model's replicas open during the block, and for ``serving_ttl_s`` after the last use."""
         if self._idle_timer is not None:
             self._idle_timer.cancel()
             self._idle_timer = None
@@ -107,7 +107,7 @@ class ReplicaTracker:
         return self._model
 
     async def changed(self, within_s: float) -> None:
-        """Waits up to ``within_s`` for the next update. Raises the orchestrator's refusal."""
+        """Waits up to ``within_s`` for the orchestrator's next update on the model's replicas. Raises its refusal."""
         if self._error is not None:
             raise self._error
         with contextlib.suppress(TimeoutError):
@@ -126,7 +126,7 @@ class ReplicaTracker:
         self._task = asyncio.create_task(self._follow(), name=f"replicas of {self._request.target}")
 
     def _stop(self) -> None:
-        """Ends the subscription, and forgets its state, which would become stale."""
+        """Ends the subscription to the model's replicas, and forgets them, because the list would become stale."""
         if self._task is not None:
             self._task.cancel()
         self._task = self._model = None

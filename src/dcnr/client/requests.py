@@ -46,7 +46,7 @@ class Requests:
 
     @property
     def address(self) -> str:
-        """The orchestrator in use."""
+        """Address of the orchestrator that this client currently talks to; ``dcnr://COMMUNITY@HOST:PORT`` in a community."""
         address = self._orchestrators.address
         community = self._toolkit.community
         return str(Invite(community=community, addresses=(address,))) if community else address
@@ -91,7 +91,7 @@ class Requests:
         return await self.expect(m.CreateInvite(uses=uses, valid_s=valid_s), m.InviteCreated)
 
     async def revoke_invite(self, invite: str, members: bool) -> None:
-        """End an invite. ``members``: also exclude the machines that joined by it."""
+        """Revoke an invite to the community. ``members``: also exclude the machines that joined by it."""
         await self.expect(m.RevokeInvite(invite=invite, members=members), m.InviteRevoked)
 
     async def invites(self, invite: str = "") -> m.InviteList:
@@ -133,7 +133,7 @@ class Requests:
         return next(iter((await self.expect(m.GetStatus(mirrored=part), m.Status)).mirror), None)
 
     async def recall(self, session: str, objects: Sequence[str]) -> int:
-        """Ask PNodes to store states of a session again, by their hashes. Returns how many PNodes were asked, without waiting for them."""
+        """Ask PNodes to upload a session's VNode states with these hashes to the store again. Returns how many were asked; does not wait."""
         message = m.RecallStates(session=SessionId(session), objects=tuple(map(Sha256, objects)))
         return (await self.expect(message, m.Recalling)).pnodes
 
@@ -154,11 +154,11 @@ class Requests:
         return await self.query("")
 
     async def query(self, session: str) -> tuple[m.SessionInfo, ...]:
-        """The state of a session ('' = of all)."""
+        """Returns the status of a session ('' = of all), from its owner if that answers."""
         return await self._orchestrators.query(session)
 
     async def find(self, session: str) -> m.SessionInfo:
-        """The state of a session, given by its id or a unique prefix of it. Raises :class:`UnknownName`."""
+        """Returns the status of a session, given by its name, id or a unique prefix of its id. Raises :class:`UnknownName`."""
         if not session:  # A query for '' means all.
             raise UsageError("expected a session's id or the beginning of one, found ''")
         reply = await self.expect(m.SessionQuery(session=session), m.SessionList)
@@ -317,7 +317,7 @@ class Requests:
         return Answers(self, target, precision)
 
     async def trained(self, target: str) -> m.SessionInfo | ReleaseInfo:
-        """Resolves ``target`` to a session or release, as :meth:`generate` does. Raises the errors of :meth:`newest_commit`."""
+        """Finds the weights that ``target`` names: a session with a checkpoint, else a release. Raises as :meth:`newest_commit` does."""
         try:
             return await self.newest_commit(target)
         except (UnknownName, NotFound):

@@ -19,7 +19,7 @@ from dcnr.session.numbering import Learned
 
 
 async def served(client: Requests, target: str) -> Learned | None:
-    """Finds the session or release whose weights are used for the id of a session, release or model; ``None`` if the model has none."""
+    """Returns the tokenizer, columns and class numbers of the weights that a forward pass of ``target`` uses; ``None`` if it has none."""
     mine = [info for info in await client.sessions() if target in (info.session, info.network)]
     if not mine:
         release = await client.named_release(target)

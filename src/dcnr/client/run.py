@@ -35,7 +35,7 @@ class AsyncRun:
         self._client = client
         self.id = session
         self.losses = Losses()
-        """Loss per step, for the steps that this object has seen; :meth:`history` reads those of all steps."""
+        """The session's training loss by step, for the steps whose events this client has received; :meth:`history` reads all."""
         self.network_name = ""
         self.model_name = ""
         """The name under which the model was imported; '' = it was not imported."""
@@ -50,7 +50,7 @@ class AsyncRun:
         return self.events()
 
     async def info(self) -> m.SessionInfo:
-        """The state of the session."""
+        """Fetch the session's current status: state, step, loss, placement."""
         infos = await self._client.query(self.id)
         if not infos:
             raise UnknownName(f"unknown session {self.id}")
@@ -75,7 +75,7 @@ class AsyncRun:
         return event
 
     async def history(self) -> Losses:
-        """The loss of every step so far, also of those that this object has not seen."""
+        """Returns the session's training loss of every step so far, fetching those that this client has not received yet."""
         info, done = await self.info(), self.losses.complete_to
         if done < info.step:
             async with contextlib.aclosing(self.events(done)) as events:
@@ -295,7 +295,7 @@ class AsyncRun:
 
 
 def last_event(info: m.SessionInfo) -> SessionEvent:
-    """The final event of a session, made from its state."""
+    """Reconstructs an ended session's final event (``Finished``, ``Stopped``, ``Suspended`` or ``Failed``) from its status."""
     match info.state:
         case "finished":
             return e.Finished(step=info.step, loss=info.loss)

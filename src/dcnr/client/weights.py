@@ -29,17 +29,17 @@ class AsyncWeights:
     that are stored in bfloat16, which numpy lacks, or in float16 are float32 arrays of the same values."""
 
     name: str
-    """Name of the release, or id of the session."""
+    """Name of the release, or id of the session, that these weights are from."""
     step: int
-    """Step of the checkpoint; 0 for a release."""
+    """Training step of the checkpoint that these weights are from; 0 for a release."""
     definition: Definition = field(repr=False)
-    """The model as in its file."""
+    """The definition of the model that these weights belong to, as in its file, before any graph rewrites."""
     load: Callable[[VNodeId], Awaitable[bytes]] = field(repr=False)
-    """Downloads the state object of a VNode of the rewritten model."""
+    """Function that downloads the stored state (safetensors) of one VNode of the model as it was trained, after graph rewrites."""
     rewrites: Sequence[str] = field(repr=False)
     """Names of the rewrites that turned :attr:`definition` into the model that was trained."""
     tokenizer: bytes = field(default=b"", repr=False)
-    """A ``tokenizer.json``; empty = there is none."""
+    """Content of the model's ``tokenizer.json``; empty = there is none."""
     chat_template: str = field(default="", repr=False)
     generation: Mapping[str, Any] = field(default_factory=dict)
     """Defaults for generated text, as in ``generation_config.json``."""
@@ -60,11 +60,11 @@ class AsyncWeights:
 
     @property
     def vnodes(self) -> tuple[VNodeId, ...]:
-        """The nodes of the file that have weights."""
+        """Ids of the nodes in the model file that have weights."""
         return tuple(self._holders)
 
     async def read(self, vnode: VNodeId) -> dict[str, Array]:
-        """The weights of one node of the file: ``<node id>.<name>`` to array."""
+        """Download the weights of one node of the model file, as numpy arrays by ``<node id>.<name>``."""
         from dcnr.runtime.tensors import widened
 
         stored = await self.read_stored(vnode)

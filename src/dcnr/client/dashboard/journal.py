@@ -18,12 +18,12 @@ from dcnr.session.notices import Level
 INCIDENTS = 5
 TEXT_CHARACTERS = 600
 _UNLISTED_KINDS = frozenset({e.StepDone.kind, e.VNodeMoved.kind})
-"""Kinds of events that are too frequent for the list. The loss curve and the incidents show them."""
+"""Kinds of events that are too frequent for the dashboard's event list. Its loss curve and failure reports show them."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Incident:
-    """The loss of a machine that had work, and the progress of the recovery."""
+    """The dashboard's report of one lost PNode that had work: why it was lost, and how far the recovery has come."""
 
     peer: str
     unix_s: float
@@ -36,11 +36,11 @@ class _Incident:
     seconds: float = 0.0
     exact: bool = True
     regained: bool = False
-    """Whether the interrupted step has been completed."""
+    """Whether the session has completed a step since it lost the PNode; the next step ends the dashboard's report."""
     outcome: str = ""
-    """Sentence that reports the outcome; '' while the session is recovering."""
+    """The dashboard's sentence on how the recovery from a lost PNode ended, or why it waits; '' while it is under way."""
     settled: bool = False
-    """Whether the recovery is over."""
+    """Whether the recovery from this PNode's loss is over, so that the dashboard no longer shows it as in progress."""
     name: str = ""
     """Display name of the lost machine, kept here because the orchestrator may forget it."""
 
@@ -52,7 +52,7 @@ class _Incident:
 
 
 class Journal:
-    """Collects the dashboard's recent events and incidents from event streams, without duplicates."""
+    """Collects the dashboard's recent events, and its reports of lost PNodes (incidents), from event streams, without duplicates."""
 
     def __init__(self, limits: Limits) -> None:
         most, self._limits = limits.dashboard_events, limits
@@ -63,7 +63,7 @@ class Journal:
             deque(maxlen=most // 2),
             deque(maxlen=most // 2),
         )
-        """Events of the level ``detail``, and all others, that wait for the names of their PNodes."""
+        """Events that are not yet rows of the dashboard, which need PNode names: one queue for level ``detail``, one for the rest."""
         self._rows: tuple[deque[tuple[str, dict[str, Any]]], ...] = deque(maxlen=most // 2), deque(maxlen=most // 2)
         self._incidents: deque[_Incident] = deque(maxlen=INCIDENTS)
 
@@ -121,7 +121,7 @@ class Journal:
         return {key: row for rows in self._rows for key, row in rows}
 
     def incidents(self, names: Names) -> list[dict[str, Any]]:
-        """Returns the incidents as JSON data, the newest first."""
+        """Returns the dashboard's reports of lost PNodes and their recoveries as JSON data, the newest first."""
         for incident in self._incidents:
             incident.name = incident.name or names.of(incident.peer[:12])
         return [
@@ -138,7 +138,7 @@ class Journal:
 
 
 def _update_incident(incident: _Incident, event: e.SessionEvent) -> None:
-    """Updates an incident with an event of its session. It only reports that nothing was lost once the interrupted step is done."""
+    """Updates the report of a lost PNode with an event of its session. It only says "nothing was lost" once the interrupted step is done."""
     match event:
         case e.VNodeMoved() if event.source == incident.peer != event.target:
             incident.moved[event.target] += 1

@@ -23,7 +23,7 @@ class Curve:
     def __init__(self, most: int) -> None:
         self._most, self._width = most, 1
         self._sums: dict[int, tuple[float, float, int]] = {}
-        """Per bucket: the sum of its steps, the sum of its values, and their count."""
+        """For each bucket of consecutive steps, which is one point of the curve: sum of step numbers, sum of values, and count."""
 
     def add(self, step: int, value: float) -> None:
         self._include((step - 1) // self._width, (step, value, 1))
@@ -69,9 +69,9 @@ class WatchedRun:
         self.seen = 0
         """Newest step in the loss curve."""
         self.complete = False
-        """Whether the session's own stream has reached its end, and so has brought all evaluations."""
+        """Whether the dashboard has read the session's event stream to its end, and so has all its evaluations."""
         self.why: Mapping[str, str] = {}
-        """The reason for the placement on each PNode."""
+        """For each PNode, why the orchestrator placed VNodes of this session there, as the dashboard shows it."""
         self.full = ""
         """Reason why the store refuses checkpoints; '' = it accepts them."""
         self.record: Record | None = None
@@ -79,10 +79,10 @@ class WatchedRun:
         with suppress(DCNRError):
             self.record = Record.from_bytes(info.record)
         self._old = info.step
-        """Last step before watching began. The session's stream replays the steps up to it without their real times."""
+        """The session's step when the dashboard began to follow it. Steps up to it are replayed, so they say nothing about speed."""
         self._losses, self._validations = Curve(points), SparseCurve(points)
         self._done: deque[tuple[int, float, int]] = deque(maxlen=SPEED_STEPS + 1)
-        """The newest steps, with their times and their numbers of ``unit``."""
+        """(step, Unix time, tokens or examples) of the session's newest steps, from which the dashboard computes throughput."""
         self._unit = "tokens"
 
     @property
@@ -91,7 +91,7 @@ class WatchedRun:
 
     @property
     def loaded(self) -> bool:
-        """Whether the session's own stream has brought its history."""
+        """Whether the dashboard has received the session's past events, so that its loss curve is complete."""
         return self.seen >= min(self.info.step, self.info.committed_step) if self.ongoing else self.complete
 
     def take(self, event: SessionEvent, unix_s: float, *, logged: bool) -> None:

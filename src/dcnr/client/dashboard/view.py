@@ -17,7 +17,7 @@ from dcnr.session.events import REQUESTED, parse
 from dcnr.session.release import CURRENT, ReleaseInfo, release_in
 
 PRESENT = ("working", "waiting", "silent")
-"""States of machines that count in totals."""
+"""States in which a PNode counts toward the dashboard's totals of machines, threads and memory."""
 
 
 class DashboardState:

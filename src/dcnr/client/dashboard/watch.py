@@ -22,9 +22,9 @@ from dcnr.session.record import Record
 logger = logging.getLogger(__name__)
 
 SLOW_POLL_ROUNDS = 5
-"""Number of polling rounds between two requests for releases and credit."""
+"""The dashboard asks for releases and the PNodes' validated work only once in this many polling rounds."""
 LINGER_ROUNDS = 30
-"""Polling rounds without a viewer after which the state is dropped. Until then, a reloaded dashboard need not wait for all curves."""
+"""Polling rounds without a viewer after which the dashboard stops and drops its state. Until then, a reload finds all curves ready."""
 PUBLIC = ("totals", "unix_s")
 """The parts of the dashboard's state that are shown without an API key."""
 
@@ -37,7 +37,7 @@ class DashboardFeed:
         self._state: Mapping[str, Any] = {}
         self._changed = asyncio.Event()
         self._event_received = asyncio.Event()
-        """Set by each event of a session's stream."""
+        """Set whenever a session's event arrives, to wake the dashboard's initial wait for complete loss curves."""
         self._viewers = 0
         self._ended = False
         self._watching: asyncio.Task[None] | None = None
@@ -90,7 +90,7 @@ class DashboardFeed:
         if task is self._watching:
             self._publish({})
 
-    # --- questions ------------------------------------------------------------------------------------------
+    # --- polling --------------------------------------------------------------------------------------------
 
     async def _watch(self) -> None:
         loop, unseen, rounds = asyncio.get_running_loop(), 0, 0
@@ -115,7 +115,7 @@ class DashboardFeed:
             await asyncio.gather(*streams, return_exceptions=True)
 
     async def _load_histories(self) -> None:
-        """Start the streams, and give them a moment to bring curves and evaluations, so that the first state is complete."""
+        """Start the sessions' event streams, and wait briefly for past losses and evaluations, so that the first dashboard is complete."""
         await self._poll_without_deadline(everything=False)
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * self._limits.dashboard_interval_s):
@@ -164,7 +164,7 @@ class DashboardFeed:
     # --- streams --------------------------------------------------------------------------------------------
 
     def _follow(self, orchestrator: m.Descriptor) -> None:
-        """Begin the streams that are missing, also after an error, and end those that nobody needs."""
+        """Start the dashboard's missing or failed event streams (the orchestrator's log, each session), and cancel unneeded ones."""
         runs, known = self._view.runs, self._orchestrator
         other = known is None or (known.peer, known.incarnation) != (orchestrator.peer, orchestrator.incarnation)
         self._orchestrator = orchestrator
