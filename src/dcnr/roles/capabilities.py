@@ -16,8 +16,8 @@ from dcnr.protocol.messages import Capabilities
 logger = logging.getLogger("dcnr.roles.pnode")
 
 SERVING_THREADS = 1, 2, 4, 8
-"""Allowed thread counts of an inference worker. The count is part of the serving class, so a few usual ones let more machines continue each
-other's responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
+"""Allowed thread counts of an inference worker. The count changes bits, so a few usual ones let more machines continue each other's
+responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
 _LOW_PRIORITY = 10
 """Niceness of a low-priority PNode, which then gets a tenth of the processor time of a competing process."""
 

@@ -47,7 +47,7 @@ class NumpyDataClient(DataClient):
         self._routed = security or PlainChannels(LIMITS)
         self._tunnels: Tunnels | None = None
         self._member: NumpyDataClient | None = self if security else None
-        """The authenticated client for inference requests. A community's PNodes only serve members, even if its orchestrator is local."""
+        """Client for inference requests that proves community membership. PNodes demand that even where a local orchestrator does not."""
         self._member_lock = asyncio.Lock()
         super().__init__(address, self._arrays, channels=self._routed)
 
@@ -178,7 +178,7 @@ def _prepare(
 
 
 def _split_by_names(prepared: PreparedDataset, files: Files) -> PreparedDataset:
-    """Tell the user if the names of files decided which rows are held out."""
+    """Adds to a prepared dataset's summary which files became the validation split because of their names, and which were left out."""
     understood = dict(prepared.understood)
     if files.validation:
         names = [Path(path).name for path in files.validation]
@@ -249,7 +249,7 @@ def _resolve_address(address: str, toolkit: Toolkit) -> tuple[str, Toolkit]:
 
 
 def _joined(address: str, home: Path) -> Invite | None:
-    """Returns an invite of the joined community if it has these addresses, because its orchestrators need encryption."""
+    """Returns an invite of the community that this machine has joined if ``address`` names only its orchestrators, which need TLS."""
     addresses = tuple(part.strip() for part in address.split(","))
     known = community_of(home)
     if known is None or not set(addresses) <= set(known.addresses):

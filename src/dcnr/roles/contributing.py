@@ -42,7 +42,7 @@ class _TrackedCalls:
 
 
 class _TaskRunner:
-    """Reads tasks from ``file`` and writes their results. Microbatches run on a thread pool, all other tasks on the thread of :meth:`run`."""
+    """Main loop of the data-parallel worker process: runs tasks from ``file``, microbatches on a thread pool, and writes the results."""
 
     def __init__(self, executor: Executor, table: TensorTable, file: BinaryIO, results: BinaryIO) -> None:
         self._executor, self._table, self._file, self._results = executor, table, file, results

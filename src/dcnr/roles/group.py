@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dcnr.transport.grpc.group import Leader
 
 SECRET = "group.secret"
-"""Name of the file with the group's secret in the leader's home. Without it, the next start makes a new secret."""
+"""File in a group leader's home with the secret that machines need to join its group. If it is missing, a start makes a new one."""
 
 
 async def lead(
@@ -34,7 +34,7 @@ async def lead(
     changed: Callable[[tuple[Member, ...]], None],
     tell: Callable[[str], None],
 ) -> Leader:
-    """Accept group machines at an address, and tell the volunteer how they join. Raises :class:`~dcnr.errors.AddressInUse`."""
+    """Make this PNode the leader of a group of LAN machines: listen at ``address``, and tell how to join. Raises :class:`AddressInUse`."""
     from dcnr.model.memory import mb
     from dcnr.runtime.keys import open_secret
     from dcnr.transport.grpc.group import GroupCredentials, Leader

@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 _ADMISSION = "admission.json"
 _FIRST_ANSWER_S = 3 * LIMITS.dial_timeout_s
-"""Deadline for the first request to join, when a PNode starts."""
+"""Time that a starting PNode waits for admission to its community before it starts anyway and keeps trying."""
 
 
 def open_community(community: str, envelopes: Sequence[bytes] = ()) -> Community:
@@ -95,8 +95,8 @@ def _machine(home: Path, person: Security) -> Security | None:
 
 
 async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charters: Sequence[bytes]) -> Community:
-    """The community whose charter is in the store. If there is none, the person with the key ``founder`` founds one, with
-    ``charters`` or with a charter that names this orchestrator.
+    """Loads an orchestrator's community from the charter in the store. If there is none, the person with the key ``founder`` founds one,
+    with ``charters`` or with a charter that names this orchestrator.
 
     Raises :class:`UsageError` if the charter does not name this orchestrator, and the errors of :meth:`Charters.offer`.
     """
@@ -133,7 +133,7 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
 
 
 async def has_charter(store: Store) -> bool:
-    """Whether the store is of a community."""
+    """Whether the store contains a charter, and so belongs to a community."""
     try:
         await store.get(charter_key(1))
     except NotFound:
@@ -187,7 +187,7 @@ def remembered(folder: HomeFolder) -> SavedCommunity | None:
 
 
 class Membership:
-    """The membership of a PNode, which joins at the first orchestrator that it reaches."""
+    """A PNode's membership in a community: its credentials, and its admission, which it gets from the first orchestrator that it reaches."""
 
     def __init__(
         self,

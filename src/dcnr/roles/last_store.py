@@ -16,7 +16,7 @@ _KEY = "last-store.json"
 
 
 async def remember(folder: HomeFolder, store: Store, lineage: Lineage) -> None:
-    """Note the store on which the orchestrator starts."""
+    """Records the orchestrator's store in its home if that store has a mirror or was one, and otherwise deletes the record."""
     mirror = await markers.mirror_of(store)
     note = json_bytes({"url": store.url, "id": lineage.stores[-1], "mirror": mirror})
     if mirror or lineage.continued:

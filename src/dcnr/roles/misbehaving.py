@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 _CHECK_INTERVAL_S = 1.0
 """Interval at which a PNode checks that the charter still allows it to misbehave."""
 _CHECKS_PER_QUERY = 20
-"""Number of charter checks between two queries of whether other PNodes are idle."""
+"""A PNode that cheats on purpose only while no peer is free to audit asks for idle peers once in this many charter checks."""
 
 
 class Liar:
@@ -64,8 +64,8 @@ class Liar:
             )
 
     async def watch(self, orchestrators: Callable[[], Sequence[str]]) -> None:
-        """Keeps checking the charter and, for timed faults, whether others are free to audit. Ends by raising :class:`Refused`.
-        ``orchestrators`` returns the addresses of the linked ones."""
+        """Keeps checking that the charter allows fault injection and, for timed faults, whether other PNodes are free to audit. Ends by
+        raising :class:`Refused`. ``orchestrators`` returns the addresses of the linked ones."""
         checks_done = 0
         while True:
             self.check()
@@ -78,7 +78,7 @@ class Liar:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def _others_idle(self, address: str) -> bool:
-        """Whether a PNode hosts nothing, so that it has time for audits. ``False`` if nobody knows."""
+        """Whether some other live PNode hosts nothing, and so has time to audit this one. ``False`` if the orchestrator does not say."""
         with contextlib.suppress(DCNRError):
             async with OrchestratorClient(address, LIMITS, security=self._security) as client:
                 listing: NodeList = await client.call(ListNodes(), LIMITS.dial_timeout_s)
@@ -90,7 +90,7 @@ class Liar:
 
 
 class Mislabelling:
-    """Implements :class:`dcnr.runtime.ports.ObjectTransfer` around an honest one, and names another hash for everything that is uploaded."""
+    """Fault injection: wraps an :class:`~dcnr.runtime.ports.ObjectTransfer` so that every object is uploaded under a wrong hash."""
 
     def __init__(self, honest: ObjectTransfer) -> None:
         self._honest = honest

@@ -241,7 +241,7 @@ async def _orchestrator(
 
 @dataclass(frozen=True, slots=True)
 class _WithMirror:
-    """:class:`~dcnr.runtime.ports.ClientCalls` whose status includes the mirror."""
+    """Wraps an orchestrator's handler of client calls, to add the state of the store's mirror to its ``Status`` replies."""
 
     calls: ClientCalls
     mirror: Mirror

@@ -74,7 +74,7 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
 
 
 def _joined(home: Path, bootstrap: tuple[str, ...]) -> Invite | None:
-    """Returns an invite of the home's community, unless all addresses are local: a member uses encryption with other machines."""
+    """Returns an invite of the community that this home has joined, so that the PNode uses TLS; ``None`` without one, or on loopback."""
     from dcnr.membership.community import COMMUNITY, recall
 
     path = home / COMMUNITY
@@ -84,7 +84,7 @@ def _joined(home: Path, bootstrap: tuple[str, ...]) -> Invite | None:
 
 
 def _listen_addresses(options: PNodeOptions) -> list[str]:
-    """Returns the addresses to try, in order. Raises :class:`UsageError` for one that is not allowed."""
+    """Returns the addresses on which the PNode tries to listen, in order. Raises :class:`UsageError` for one that is not allowed."""
     if options.listen is None:
         return [f"{'127.0.0.1' if options.invite is None else '[::]'}:{port}" for port in _PORTS]
     if options.invite is None:

@@ -22,23 +22,23 @@ class PNodeOptions:
     """The keywords of ``run_pnode`` are the fields of :class:`dcnr.roles.pnode_options.PNodeOptions`."""
 
     bootstrap: tuple[str, ...]
-    """Addresses of orchestrators; not used with ``invite``."""
+    """Addresses of the orchestrators at which the PNode registers; not used with ``invite``."""
     home: Path
     listen: str | None = None
     """Address to listen on. ``None`` = 127.0.0.1 (in a community, every interface) and the first free port from 50051."""
     last_port: int = 0
     """Highest port to try if the port of ``listen`` is in use."""
     memory_bytes: int | None = None
-    """Memory for VNodes; ``None`` = half of what is available."""
+    """Memory that the PNode offers for VNodes; ``None`` = about half of what is available, or its share in a local network."""
     threads: int = 1
     portable: bool = False
-    """Whether to compute with the kernels of the portable numeric class."""
+    """Whether the PNode computes with the slower portable kernels, which give the same bits on CPUs of different types."""
     insecure: bool = False
     http_proxy: str = ""
     upload_bytes_per_s: float = math.inf
-    """Rate limit for sending objects. ``up_bytes_per_s`` and ``down_bytes_per_s`` limit all traffic."""
+    """Rate limit for the PNode's uploads of objects such as snapshots. ``up_bytes_per_s`` and ``down_bytes_per_s`` limit all traffic."""
     data_from: Sequence[str] = ()
-    """Hosts from which the PNode reads tables directly."""
+    """Hosts from which the PNode may read the remote tables of datasets itself, instead of through the data service."""
     invite: Invite | None = None
     """Invite of the community that the PNode belongs to, or joins."""
     up_bytes_per_s: float = math.inf
@@ -50,17 +50,17 @@ class PNodeOptions:
     misbehave: Sequence[str] = ()
     """Faults to inject (:data:`dcnr.pnode.audit.misbehaving.KINDS`). The process exits unless the charter declares a test network."""
     store: str | None = None
-    """Folder of the network's store on this machine, to and from which states are copied directly."""
+    """Folder of the network's store, if it is on this machine; the PNode then reads and writes checkpoints there directly."""
     low_priority: bool = False
     name: str = ""
     """Display name of this machine (:mod:`dcnr.membership.names`)."""
     serving_threads: int = 0
     """Maximum number of threads for inference; 0 = one for each core."""
     lead: str = ""
-    """Address at which this PNode, as a leader, accepts group machines (:mod:`dcnr.roles.group`)."""
+    """Address at which this PNode accepts LAN machines that compute for it as a group (:mod:`dcnr.roles.group`); '' = none."""
     tell_group: Callable[[str], None] = logging.getLogger("dcnr.roles.pnode").info
-    """Callback that gets status lines about the group: how to join it, and how large it is."""
+    """Callback that gets status lines about the group of machines that this PNode leads: how to join it, and how large it is."""
     page: DashboardOptions | None = None
-    """The volunteer's dashboard, in a community. It needs ``tell``."""
+    """Settings of the web page on which the volunteer watches and controls this PNode. It needs a community and ``tell``."""
     restart_with: Sequence[str] = ()
     """Arguments of ``dcnr`` with which the process restarts if its compute thread hangs; empty = its own command line."""

@@ -107,7 +107,7 @@ class PNodeProcess:
         self.worker = ThreadWorker(self.liar.executor if self.liar else executor, use_idle_time=executor.use_idle_time)
         self.reach: Reach | None = None
         self.orchestrators: dict[PeerId, tuple[str, ...]] = {}
-        """Addresses of each orchestrator that has accepted a registration, with the address that was used first."""
+        """Addresses of each orchestrator at which this PNode has registered, beginning with the one that it used."""
         self.reachability = UNKNOWN
         self.group_changed = asyncio.Event()
 
@@ -201,7 +201,7 @@ class PNodeProcess:
         )
 
     async def _measure_contributing_class(self) -> None:
-        """Adds the numeric class of the data-parallel worker to the capabilities. It is that of this process only with one thread."""
+        """Measures the numeric class of the data-parallel worker process, for the capabilities. It equals the PNode's only at one thread."""
         loop = asyncio.get_running_loop()
         outcome: asyncio.Future[object] = loop.create_future()
         worker = self._data_parallel_worker()
@@ -243,7 +243,7 @@ class PNodeProcess:
         )
 
     def _transfer(self, service: DataClient, store: FolderStore | None) -> ObjectTransfer:
-        """Wraps the client of the data service in the shortcuts and faults that the options ask for."""
+        """Returns the PNode's transfer of examples and states: the data service, with direct reads and injected faults as configured."""
         transfer: ObjectTransfer = service
         if self.options.data_from:
             from dcnr.data.remote.direct import DirectTransfer

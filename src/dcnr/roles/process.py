@@ -111,7 +111,7 @@ async def listen_on(
     relay: Relay | None = None,
     answers: InferenceService | None = None,
 ) -> LinkHub:
-    """Listen on the first free candidate. Raises :class:`AddressInUse` if there is none."""
+    """Start a process's gRPC server on the first free address of ``candidates``, and return its links. Raises :class:`AddressInUse`."""
     from dcnr.system.home_cleanup import SOCKETS
     from dcnr.transport.grpc.links import LinkHub
     from dcnr.transport.grpc.server import serve

@@ -65,7 +65,7 @@ def _serve(pipes: Pipes) -> None:
 
 
 def threads_for(written: Network, most: int) -> int:
-    """The number of threads with which a model is served. It is part of the serving class."""
+    """The number of threads with which a model is served: fewer than ``most`` for a small one. It influences the bits of the logits."""
     return min(most, 1 + written.parameter_count // LIMITS.parameters_per_serving_thread)
 
 

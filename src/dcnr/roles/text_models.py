@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachedGenerator:
-    """Generates on the model's KV-cached replicas."""
+    """Generates tokens for the gateway on a model's replicas, which use a KV cache."""
 
     answers: Answers
     model: Model
@@ -57,7 +57,7 @@ class UncachedGenerator:
 
     client: AsyncClient
     target: str
-    """Id of the release or session whose weights are used."""
+    """Id of the release or session with whose weights text is generated."""
     fingerprint: str
 
     async def stream(
@@ -104,7 +104,7 @@ class TextModel:
     context: int
     tokenizer: Tokenizer
     release: Release | None
-    """The release with these weights, or from which their session started."""
+    """The release that is served, or from which the served session started; it has the chat template and generation defaults."""
 
     @property
     def named(self) -> Mapping[str, str]:
@@ -124,7 +124,7 @@ class TextModel:
 
     @property
     def advice(self) -> str:
-        """A warning if importing the release again could correct its chat prompts, else ''."""
+        """A warning for the user if this release's chat prompts may be wrong and importing it again would correct them; else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
     @property
@@ -173,7 +173,7 @@ class TextModels:
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
         self._checked: set[str] = set()
-        """Names of releases whose :attr:`TextModel.advice` was passed on."""
+        """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -229,7 +229,7 @@ class TextModels:
         )
 
     async def _forget(self, name: str, answers: Answers) -> None:
-        """Stops following a name without replicas. Clients could ask for any number of them."""
+        """Closes the inference client of a model name that gets no replicas, because requests could name any number of those."""
         if self._answers.get(name) is answers:
             del self._answers[name]
             await answers.close()

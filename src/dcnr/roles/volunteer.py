@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 _NARRATE_S = 2.0
 """Interval at which a PNode checks whether its status line has changed."""
 _ASK_S = 20.0
-"""Interval at which an idle PNode polls an orchestrator's status, and an open dashboard its credit. There may be thousands of PNodes."""
+"""Interval at which an idle PNode polls an orchestrator's status, and its dashboard the validated work. There may be thousands of PNodes."""
 _MEMORY_LEAST = 1 << 20
 
 
 class Narrator:
-    """Reports what the PNode does, or why it is idle. ``tell_member`` gets the address of each group machine, and why that is idle."""
+    """Tells the volunteer in status lines what the PNode does, or why it is idle. ``tell_member`` does that for each machine of its group."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Narrator:
         self.machine, self.security, self._tell, self._tell_member = machine, security, tell, tell_member
         self.doing = self._lasting = "starting"
         self.since_unix_s = time.time()
-        """Unix time of the last change of status, not counting short tasks."""
+        """Unix time since which the PNode has had the status that its volunteer sees; short tasks do not reset it."""
         self._before: Activity | None = None
         self._status: m.Status | None = None
         self._reason, self._asked_at = "", 0.0
